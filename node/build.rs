@@ -1,4 +1,5 @@
-//! Gives the linker two options that make the binary of `cargo install` 3.6 MB smaller on Linux, each only if an empty program can be linked with it.
+//! Gives the linker two options that make the binary of `cargo install` 3.6 MB smaller on Linux,
+//! each only if an empty program can be linked with it.
 
 #![expect(
     clippy::disallowed_methods,
@@ -17,7 +18,8 @@ const FOR_SIZE: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=build.rs");
 
-    // Packed relocations need glibc 2.36, so they are only for what `cargo install` builds, and only if they work on this machine.
+    // Packed relocations need glibc 2.36, so they are only for what `cargo install` builds, and
+    // only if they work on this machine.
     let is_installed_here = variable("OPT_LEVEL") == "z" && variable("HOST") == variable("TARGET");
     if !is_installed_here || variable("CARGO_CFG_TARGET_OS") != "linux" {
         return Ok(());

@@ -23,7 +23,8 @@ fn peers() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::codec::BoundedCodec")
         .build_transport(false)
         .bytes(".")
-        // These messages carry a token, the cluster's secrets or a key, which must not be printable.
+        // These messages carry a token, the cluster's secrets or a key, which must not be
+        // printable.
         .skip_debug(["EnrolRequest", "EnrolReply", "Signer"])
         .enum_attribute(
             "Refusal.Reason",
@@ -33,8 +34,9 @@ fn peers() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Generates only the message types of an Envoy API, without client or server, because the node sends them over its own connections. The
-/// types in `secret` get no derived `Debug`, because they may contain a caller's credentials.
+/// Generates only the message types of an Envoy API, without client or server, because the node
+/// sends them over its own connections. The types in `secret` get no derived `Debug`, because they
+/// may contain a caller's credentials.
 fn envoy_messages(file: &str, secret: &[&str]) -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={file}");
     let descriptors = protox::compile([file], ["proto"])?;

@@ -1,16 +1,20 @@
-//! Measures one decision of the limiter with a million keys in memory, without the time to read the clock.
+//! Measures one decision of the limiter with a million keys in memory, without the time to read the
+//! clock.
 //!
-//! The result is the 99th percentile over batches of 64 consecutive decisions; each batch is timed as a whole and
-//! divided by 64. Keys are requested by Zipf's law with exponent 1. Each case runs twice: from the value of the key,
-//! including hashing, and with the hash at hand, as for a request under several limits of one client. Further cases are
-//! keys requested uniformly, which miss all caches; the time that this machine takes to read one number per such key;
-//! and a single hot key. The program also prints the memory per key.
+//! The result is the 99th percentile over batches of 64 consecutive decisions; each batch is timed
+//! as a whole and divided by 64. Keys are requested by Zipf's law with exponent 1. Each case runs
+//! twice: from the value of the key, including hashing, and with the hash at hand, as for a request
+//! under several limits of one client. Further cases are keys requested uniformly, which miss all
+//! caches; the time that this machine takes to read one number per such key; and a single hot key.
+//! The program also prints the memory per key.
 //!
-//! There are 41 rounds, in which the cases take turns. The program prints the median round, and a summary that uses each batch's median
-//! over all rounds. The summary excludes interruptions: they hit one batch in a hundred, but never the same batch in most rounds.
+//! There are 41 rounds, in which the cases take turns. The program prints the median round, and a
+//! summary that uses each batch's median over all rounds. The summary excludes interruptions: they
+//! hit one batch in a hundred, but never the same batch in most rounds.
 //!
-//! Pin the process to a core: `taskset -c 1 cargo bench -p shoal-actors`. Add ` -- together` for a limit that two nodes count together, or
-//! ` -- invented` to see the effect of a flood of ten million new keys.
+//! Pin the process to a core: `taskset -c 1 cargo bench -p shoal-actors`. Add ` -- together` for a
+//! limit that two nodes count together, or ` -- invented` to see the effect of a flood of ten
+//! million new keys.
 
 #![expect(
     clippy::disallowed_methods,
@@ -137,7 +141,8 @@ fn main() {
         Case::new("to read a number of each, even"),
     ];
     let lines: Vec<Line> = (0..KEYS).map(|_| Line::default()).collect();
-    // All values are zero, but the processor only knows that after reading them, so each read waits for the one before.
+    // All values are zero, but the processor only knows that after reading them, so each read waits
+    // for the one before.
     let last = Cell::new(0);
     let read = |key: &u32, _| last.replace(lines[*key as usize + last.get()].0.load(Relaxed)) == 0;
     for _ in 0..ROUNDS {
@@ -156,8 +161,9 @@ fn main() {
     cases.iter_mut().for_each(Case::print);
 }
 
-/// Creates half a million new keys a second under a limit whose buckets take twelve seconds to refill, so that the
-/// table is always full. Under another limit, a thousand callers continue and two hundred new ones arrive each second.
+/// Creates half a million new keys a second under a limit whose buckets take twelve seconds to
+/// refill, so that the table is always full. Under another limit, a thousand callers continue and
+/// two hundred new ones arrive each second.
 fn invented(epoch: Instant, keys: u32) {
     const STEP: Duration = Duration::from_millis(50);
     const CALLERS: u32 = 1_000;
@@ -216,8 +222,8 @@ fn invented(epoch: Instant, keys: u32) {
 #[repr(align(64))]
 struct Line(AtomicUsize);
 
-/// One case with the results of its rounds: nanoseconds per decision for each batch. The batches are the same in every
-/// round.
+/// One case with the results of its rounds: nanoseconds per decision for each batch. The batches
+/// are the same in every round.
 struct Case {
     name: &'static str,
     rounds: Vec<Vec<f64>>,
@@ -244,8 +250,9 @@ impl Case {
         }
     }
 
-    /// Runs the first half of `keys` without measuring, because the previous case has displaced this one's keys from
-    /// the caches. The two halves are drawn independently, so rare keys are as cold as in a long run.
+    /// Runs the first half of `keys` without measuring, because the previous case has displaced
+    /// this one's keys from the caches. The two halves are drawn independently, so rare keys are as
+    /// cold as in a long run.
     fn measure<K>(&mut self, keys: &[K], decide: impl Fn(&K, Instant) -> bool) {
         let (before, keys) = keys.split_at(keys.len() / 2);
         for batch in before.chunks_exact(BATCH) {

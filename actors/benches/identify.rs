@@ -1,10 +1,11 @@
-//! Measures how long it takes to find an API key among a hundred thousand, to authenticate one, and to refuse an
-//! invalid one.
+//! Measures how long it takes to find an API key among a hundred thousand, to authenticate one, and
+//! to refuse an invalid one.
 //!
-//! Results are per key, from batches of 64 uniformly drawn keys, each timed as a whole: the median and the 99th
-//! percentile. The presented key is in the processor's cache, like bytes that were just received; the stored keys are
-//! not. Within a batch the processor overlaps the work for several keys. The first rows therefore measure single keys,
-//! with 256 KB of other memory read in between, as by other requests. They include the time to read the clock.
+//! Results are per key, from batches of 64 uniformly drawn keys, each timed as a whole: the median
+//! and the 99th percentile. The presented key is in the processor's cache, like bytes that were
+//! just received; the stored keys are not. Within a batch the processor overlaps the work for
+//! several keys. The first rows therefore measure single keys, with 256 KB of other memory read in
+//! between, as by other requests. They include the time to read the clock.
 //!
 //! Pin the process to a core: `taskset -c 1 cargo bench -p shoal-actors --bench identify`.
 

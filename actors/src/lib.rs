@@ -1,5 +1,6 @@
-//! The long-lived parts of a node. Each consists of a decision module, which is a plain struct that takes the time and random numbers as
-//! arguments, and a supervised actor that runs it. Requests read the state that the actors publish, and never wait for an actor.
+//! The long-lived parts of a node. Each consists of a decision module, which is a plain struct that
+//! takes the time and random numbers as arguments, and a supervised actor that runs it. Requests
+//! read the state that the actors publish, and never wait for an actor.
 //!
 //! ```text
 //! root_watchdog             a task owned by the node's startup: starts the root, and restarts it
@@ -25,17 +26,20 @@
 //!     └ …
 //! ```
 //!
-//! All supervisors restart one for one: an actor that fails is restarted alone, with everything below it, and its siblings continue. This
-//! works because actors share only state that outlives them: token buckets, load counters and configuration snapshots belong to the node,
-//! and a restarted actor continues with them. The other strategies in `runtime/supervisor.rs` are for children that depend on state created
-//! by another child.
+//! All supervisors restart one for one: an actor that fails is restarted alone, with everything
+//! below it, and its siblings continue. This works because actors share only state that outlives
+//! them: token buckets, load counters and configuration snapshots belong to the node, and a
+//! restarted actor continues with them. The other strategies in `runtime/supervisor.rs` are for
+//! children that depend on state created by another child.
 //!
-//! An id such as `root/services/shop/pool:10.0.0.1:80` names a slot in the tree, which stays when its actor is
-//! restarted (`runtime/inspect.rs`). Messages are sent to slots, supervisors list slots, and operators inspect slots.
+//! An id such as `root/services/shop/pool:10.0.0.1:80` names a slot in the tree, which stays when
+//! its actor is restarted (`runtime/inspect.rs`). Messages are sent to slots, supervisors list
+//! slots, and operators inspect slots.
 //! Only `runtime` uses ractor.
 //!
-//! Each top-level module imports only those listed before it: `runtime`, `limiter`, `service`, `pool_controller`. `credentials` and
-//! `overload` have no actor of their own and import none of these four.
+//! Each top-level module imports only those listed before it: `runtime`, `limiter`, `service`,
+//! `pool_controller`. `credentials` and `overload` have no actor of their own and import none of
+//! these four.
 
 pub mod credentials;
 pub mod limiter;

@@ -1,12 +1,13 @@
 //! Decides how many connections there should be to one endpoint, and which are closed.
 //!
-//! Requests take connections from the pool and return them without this module, and open new ones if none is idle. This module decides the
-//! background work: opening the connections that the `warm` setting asks for, closing those that are idle for too long or too old, closing
-//! idle ones after others turned out to be dead, and closing all once the endpoint has been removed.
+//! Requests take connections from the pool and return them without this module, and open new ones
+//! if none is idle. This module decides the background work: opening the connections that the
+//! `warm` setting asks for, closing those that are idle for too long or too old, closing idle ones
+//! after others turned out to be dead, and closing all once the endpoint has been removed.
 //!
-//! The controller sees only counts, not individual connections. About once a second the pool's actor passes in what it observes
-//! ([`PoolController::observe`]) and carries out the resulting actions. Connections that the endpoint has closed are dropped by the pool
-//! itself.
+//! The controller sees only counts, not individual connections. About once a second the pool's
+//! actor passes in what it observes ([`PoolController::observe`]) and carries out the resulting
+//! actions. Connections that the endpoint has closed are dropped by the pool itself.
 
 mod actor;
 
@@ -20,20 +21,22 @@ use std::time::{Duration, Instant};
 /// The time between two periodic checks (observations) of a connection pool's state.
 pub const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often an unused connection pool is checked: one that needs no connection, and has had no request or connection for [`REST_AFTER`].
-/// The node tells its actor of the first request, so that thousands of unused endpoints cost next to nothing.
+/// How often an unused connection pool is checked: one that needs no connection, and has had no
+/// request or connection for [`REST_AFTER`]. The node tells its actor of the first request, so that
+/// thousands of unused endpoints cost next to nothing.
 const RESTING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Most connections that are opened in advance after one observation, so that an endpoint which has just started is not
-/// overloaded.
+/// Most connections that are opened in advance after one observation, so that an endpoint which has
+/// just started is not overloaded.
 const OPEN_MAX: usize = 8;
 
-/// One periodic check of a pool closes at most one in this many connections for their age, so that connections which were opened together
-/// are not all replaced together.
+/// One periodic check of a pool closes at most one in this many connections for their age, so that
+/// connections which were opened together are not all replaced together.
 const OLD_DIVISOR: usize = 8;
 
-/// The fewest idle connections that must have turned out to be dead since the pool's last check before its other idle connections are
-/// suspected and closed early. A single one may simply have met the endpoint's idle timeout.
+/// The fewest idle connections that must have turned out to be dead since the pool's last check
+/// before its other idle connections are suspected and closed early. A single one may simply have
+/// met the endpoint's idle timeout.
 const LOST_MIN: u64 = 2;
 
 /// Connections that are not open after this time count as failed.
@@ -54,7 +57,8 @@ pub struct PoolObservation {
     pub in_flight: usize,
     /// Requests that wait for a connection.
     pub waiting: usize,
-    /// Requests that one connection can carry at the same time: 1, or the number of streams with HTTP/2.
+    /// Requests that one connection can carry at the same time: 1, or the number of streams with
+    /// HTTP/2.
     pub streams: usize,
     /// Idle connections that turned out to be dead when a request used them. Only grows.
     pub lost: u64,
@@ -89,7 +93,8 @@ impl ReapCriteria {
         old_max: usize::MAX,
     };
 
-    /// Returns the criteria that select the idle connections which exceed the policy's idle time or maximum age.
+    /// Returns the criteria that select the idle connections which exceed the policy's idle time or
+    /// maximum age.
     pub fn of(policy: &PoolPolicy) -> Self {
         Self {
             idle_max: policy.idle,
@@ -114,7 +119,8 @@ impl ReapCriteria {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PoolPhase {
     Serving,
-    /// The endpoint was removed. There are no new connections, and requests in flight may run until the deadline `until`.
+    /// The endpoint was removed. There are no new connections, and requests in flight may run until
+    /// the deadline `until`.
     Draining {
         until: Instant,
     },
@@ -140,7 +146,8 @@ pub struct PoolController {
     phase: PoolPhase,
     observation: PoolObservation,
     observed_at: Instant,
-    /// Since when the pool's periodic checks have found no request, no connection and no need for one.
+    /// Since when the pool's periodic checks have found no request, no connection and no need for
+    /// one.
     unused_since: Option<Instant>,
     /// Connections being opened in advance, and when the last of them was requested.
     opening: usize,
@@ -151,7 +158,8 @@ pub struct PoolController {
 }
 
 impl PoolController {
-    /// Creates the controller of a pool without connections. The first check of the pool's state is due at once.
+    /// Creates the controller of a pool without connections. The first check of the pool's state is
+    /// due at once.
     pub fn new(policy: PoolPolicy, now: Instant) -> Self {
         Self {
             policy,
@@ -167,7 +175,8 @@ impl PoolController {
         }
     }
 
-    /// Takes a snapshot of the pool's connection counts, and decides which connections to close and how many to open.
+    /// Takes a snapshot of the pool's connection counts, and decides which connections to close and
+    /// how many to open.
     pub fn observe(&mut self, observation: PoolObservation, now: Instant) {
         let lost = observation.lost.saturating_sub(self.observation.lost);
         let has_no_requests = observation.requests == self.observation.requests;
@@ -195,8 +204,8 @@ impl PoolController {
         }
     }
 
-    /// Takes the pool's connection counts after [`PoolEffect::Reap`] has closed idle connections, so that those which have to stay open are
-    /// replaced at once.
+    /// Takes the pool's connection counts after [`PoolEffect::Reap`] has closed idle connections,
+    /// so that those which have to stay open are replaced at once.
     pub fn reaped(&mut self, observation: PoolObservation, now: Instant) {
         if self.phase == PoolPhase::Serving {
             self.observation = PoolObservation {
@@ -207,7 +216,8 @@ impl PoolController {
         }
     }
 
-    /// Records whether a connection requested by [`PoolEffect::Open`] could be opened. After a failure, the next attempt backs off.
+    /// Records whether a connection requested by [`PoolEffect::Open`] could be opened. After a
+    /// failure, the next attempt backs off.
     pub fn opened(&mut self, succeeded: bool, now: Instant, chance: u64) {
         self.opening = self.opening.saturating_sub(1);
         if succeeded {
@@ -219,12 +229,14 @@ impl PoolController {
         }
     }
 
-    /// Returns an unused connection pool from its long check interval to the usual one, because it may get requests again.
+    /// Returns an unused connection pool from its long check interval to the usual one, because it
+    /// may get requests again.
     pub fn end_rest(&mut self) {
         self.unused_since = None;
     }
 
-    /// Returns when the pool's state has to be checked next; `None` once its endpoint is removed and all connections are closed.
+    /// Returns when the pool's state has to be checked next; `None` once its endpoint is removed
+    /// and all connections are closed.
     pub fn deadline(&self) -> Option<Instant> {
         let next_observation = self.observed_at + OBSERVE_INTERVAL;
         match self.phase {
@@ -236,7 +248,8 @@ impl PoolController {
                 Some(self.observed_at + RESTING_INTERVAL)
             }
             PoolPhase::Serving => Some(next_observation),
-            // There is an observation exactly at the end of the drain time, and then at the usual interval.
+            // There is an observation exactly at the end of the drain time, and then at the usual
+            // interval.
             PoolPhase::Draining { until } if self.observed_at < until => {
                 Some(next_observation.min(until))
             }
@@ -245,7 +258,8 @@ impl PoolController {
         }
     }
 
-    /// Starts draining the pool of a removed endpoint. Idle connections are closed, and requests in flight get the policy's drain time.
+    /// Starts draining the pool of a removed endpoint. Idle connections are closed, and requests in
+    /// flight get the policy's drain time.
     pub fn retire(&mut self, now: Instant) {
         let until = now + self.policy.drain;
         if let PoolPhase::Draining { until: before } = self.phase {
@@ -277,7 +291,8 @@ impl PoolController {
         self.policy = policy;
     }
 
-    /// Takes the pending actions, such as opening or closing connections, which the caller has to carry out in this order.
+    /// Takes the pending actions, such as opening or closing connections, which the caller has to
+    /// carry out in this order.
     pub fn take_effects(&mut self) -> Vec<PoolEffect> {
         std::mem::take(&mut self.effects)
     }
@@ -295,8 +310,8 @@ impl PoolController {
         }
     }
 
-    /// Returns how many connections to keep open. It is no more than the `warm` setting, because some servers tie up a thread for each
-    /// connection until its first request comes.
+    /// Returns how many connections to keep open. It is no more than the `warm` setting, because
+    /// some servers tie up a thread for each connection until its first request comes.
     fn target(&self) -> usize {
         if self.phase == PoolPhase::Serving {
             self.policy.warm.min(self.policy.max_connections)
@@ -309,8 +324,9 @@ impl PoolController {
         if self.observation.idle == 0 && self.observation.streams <= 1 {
             return;
         }
-        // The endpoint was restarted, or a device in between has dropped the connections silently. Those that were not
-        // used since the last observation may be dead as well, and each would cost a request an attempt.
+        // The endpoint was restarted, or a device in between has dropped the connections silently.
+        // Those that were not used since the last observation may be dead as well, and each would
+        // cost a request an attempt.
         let is_suspect = lost >= LOST_MIN && 4 * lost >= self.observation.idle as u64;
         let idle_max = if is_suspect {
             self.policy.idle.min(OBSERVE_INTERVAL)
@@ -333,7 +349,8 @@ impl PoolController {
             .policy
             .max_idle
             .saturating_sub(self.observation.idle + self.opening);
-        // After failures one attempt is enough to find out whether the endpoint accepts connections again.
+        // After failures one attempt is enough to find out whether the endpoint accepts connections
+        // again.
         let max = if self.failures == 0 { OPEN_MAX } else { 1 };
         let opens = missing.min(room).min(max);
         if opens > 0 && self.retry_at <= now && (self.failures == 0 || self.opening == 0) {

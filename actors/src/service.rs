@@ -1,9 +1,11 @@
-//! Selects the endpoint of a service for a request, and decides whether the request may be retried at another one.
+//! Selects the endpoint of a service for a request, and decides whether the request may be retried
+//! at another one.
 //!
-//! The state of an endpoint is published in its [`EndpointState`], which is kept across reloads. The limits that the endpoints of a service
-//! share are in a [`Breaker`]. A [`Balancer`] belongs to one revision of the service and picks among the endpoints without a lock. A
-//! request that fails can itself take an endpoint out of rotation; [`EndpointHealth`] and [`OutlierDetector`] add active health checks and
-//! the comparison of success rates.
+//! The state of an endpoint is published in its [`EndpointState`], which is kept across reloads.
+//! The limits that the endpoints of a service share are in a [`Breaker`]. A [`Balancer`] belongs to
+//! one revision of the service and picks among the endpoints without a lock. A request that fails
+//! can itself take an endpoint out of rotation; [`EndpointHealth`] and [`OutlierDetector`] add
+//! active health checks and the comparison of success rates.
 
 mod actor;
 mod balancer;

@@ -1,5 +1,5 @@
-//! Runs trees of actors on their real runtime with a simulated clock, and tests the effects of panics, stalls, floods
-//! of messages, and shutdown.
+//! Runs trees of actors on their real runtime with a simulated clock, and tests the effects of
+//! panics, stalls, floods of messages, and shutdown.
 
 #![expect(
     clippy::disallowed_methods,
@@ -357,7 +357,8 @@ async fn a_panic_loses_one_message_and_is_kept_in_the_history() {
     );
 }
 
-/// Starts the actors `a`, `b` and `c`, and makes `b` panic. `expected` lists the resulting starts and stops.
+/// Starts the actors `a`, `b` and `c`, and makes `b` panic. `expected` lists the resulting starts
+/// and stops.
 async fn check(strategy: RestartStrategy, expected: &str) {
     let (tree, actors, _) = TestTree::with(strategy, &["a", "b", "c"]);
     a_while().await;
@@ -639,7 +640,8 @@ async fn children_can_be_removed_and_added_again_with_their_history() {
         Err(MailboxSendError::Gone(TestMessage::Note(1)))
     );
 
-    // Removed and added again before the supervisor reacts: the old actor ends before the new one starts.
+    // Removed and added again before the supervisor reacts: the old actor ends before the new one
+    // starts.
     for _ in 0..2 {
         let (sender, child) = test_actor(&supervisor, "a", &tree.log, OverflowPolicy::KeepLatest);
         supervisor.remove(&id);

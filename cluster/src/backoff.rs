@@ -1,11 +1,12 @@
 //! How long to wait before a retry. Every delay that doubles is computed here.
 //!
-//! [`backoff`] is for code that counts its attempts, and [`Backoff`] is for retry loops that do not.
+//! [`backoff`] is for code that counts its attempts, and [`Backoff`] is for retry loops that do
+//! not.
 
 use std::time::Duration;
 
-/// The time before retry number `attempt`, which counts from 1: random between `min` and `min × 2^attempt`, at most
-/// `max`. So callers that failed together do not retry together.
+/// The time before retry number `attempt`, which counts from 1: random between `min` and
+/// `min × 2^attempt`, at most `max`. So callers that failed together do not retry together.
 pub fn backoff(attempt: u32, chance: u64, min: Duration, max: Duration) -> Duration {
     let max = max.max(min);
     let ceiling = doubled(min, attempt, max);
@@ -43,7 +44,8 @@ impl Backoff {
         delay
     }
 
-    /// Returns between half of the delay and all of it, so that nodes that failed together do not all return at once.
+    /// Returns between half of the delay and all of it, so that nodes that failed together do not
+    /// all return at once.
     pub fn next_delay_with_jitter(&mut self, chance: u64) -> Duration {
         let half = self.next_delay() / 2;
         half + Duration::from_nanos(chance % (half.as_nanos() as u64 + 1))

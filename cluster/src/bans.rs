@@ -1,11 +1,13 @@
 //! Decides which callers are banned, and which messages the nodes exchange about bans.
 //!
-//! A strike is a response that matches a ban rule. Every node receives the strikes of all nodes that it can reach, and bans a caller when
-//! their sum reaches the rule's threshold. No single node is responsible for a caller, and each side of a network partition decides for
-//! itself. Bans are replicated as well, so that they reach nodes that have missed strikes, and so that operators' changes reach all nodes.
+//! A strike is a response that matches a ban rule. Every node receives the strikes of all nodes
+//! that it can reach, and bans a caller when their sum reaches the rule's threshold. No single node
+//! is responsible for a caller, and each side of a network partition decides for itself. Bans are
+//! replicated as well, so that they reach nodes that have missed strikes, and so that operators'
+//! changes reach all nodes.
 //!
-//! Each region's representatives (its nodes with links to other regions) relay strikes between regions. The node's `membership/ban_task.rs`
-//! sends the messages.
+//! Each region's representatives (its nodes with links to other regions) relay strikes between
+//! regions. The node's `membership/ban_task.rs` sends the messages.
 
 mod counts;
 mod strike_exchange;
@@ -27,8 +29,8 @@ use std::{
 use strike_exchange::StrikeExchange;
 use table_exchange::TableExchange;
 
-/// A node's state for banning callers: strike counts and their exchange with peers. The ban table is separate, because requests read it
-/// under a lock of its own.
+/// A node's state for banning callers: strike counts and their exchange with peers. The ban table
+/// is separate, because requests read it under a lock of its own.
 #[derive(Debug)]
 pub struct BanKeeper {
     counts: StrikeCounts,
@@ -59,14 +61,16 @@ impl BanKeeper {
         }
     }
 
-    /// Counts a strike: a response of this node that matches a ban rule. Returns whether the caller has to be banned now.
+    /// Counts a strike: a response of this node that matches a ban rule. Returns whether the caller
+    /// has to be banned now.
     pub fn strike(&mut self, rule: &BanRule, key: &BanKey, now: Instant) -> bool {
         self.strikes.add(key);
         self.counts.add(rule, key, 1, Duration::ZERO, now)
     }
 
-    /// Lifts the bans of a network or client, and forgets its strikes (responses that match a ban rule). Returns how many bans were in
-    /// effect, or `None` if the table is too full to record that they were lifted.
+    /// Lifts the bans of a network or client, and forgets its strikes (responses that match a ban
+    /// rule). Returns how many bans were in effect, or `None` if the table is too full to record
+    /// that they were lifted.
     pub fn lift(
         &mut self,
         table: &mut BanTable,
@@ -81,13 +85,14 @@ impl BanKeeper {
         table.lift(keys, now)
     }
 
-    /// Takes the strikes (responses that match a ban rule) that other nodes have not been sent. With `has_rules`, an empty batch is
-    /// returned from time to time.
+    /// Takes the strikes (responses that match a ban rule) that other nodes have not been sent.
+    /// With `has_rules`, an empty batch is returned from time to time.
     pub fn take_strikes(&mut self, has_rules: bool, now: Instant) -> Option<BanMessage> {
         self.strikes.take(has_rules, now).map(BanMessage::Strikes)
     }
 
-    /// Returns the next messages with changes of the ban table for `peers`, which are all peers that the node has a link to.
+    /// Returns the next messages with changes of the ban table for `peers`, which are all peers
+    /// that the node has a link to.
     pub fn take_changes(
         &mut self,
         table: &BanTable,

@@ -1,10 +1,12 @@
-//! The DNS query and response types of [`World`](crate::World), the trait through which a node does all I/O.
+//! The DNS query and response types of [`World`](crate::World), the trait through which a node does
+//! all I/O.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct DnsQuery {
-    /// The DNS name to look up. It is absolute if it ends in a dot. For any other name the resolver may also use the system's search list.
+    /// The DNS name to look up. It is absolute if it ends in a dot. For any other name the resolver
+    /// may also use the system's search list.
     pub name: Arc<str>,
     pub kind: DnsRecordType,
 }
@@ -19,7 +21,8 @@ pub enum DnsRecordType {
 /// The result of a query.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DnsResponse {
-    /// The DNS records that were found. `ttl` is the smallest time to live of all records, including aliases.
+    /// The DNS records that were found. `ttl` is the smallest time to live of all records,
+    /// including aliases.
     Records {
         records: Vec<DnsRecord>,
         ttl: Duration,
@@ -41,8 +44,9 @@ pub enum DnsNotFound {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DnsRecord {
     Address(IpAddr),
-    /// An SRV record (RFC 2782). Lower priorities come first, and weights divide the load within one priority. The target is an absolute
-    /// name and ends in a dot. A target of `.` says that there is no service.
+    /// An SRV record (RFC 2782). Lower priorities come first, and weights divide the load within
+    /// one priority. The target is an absolute name and ends in a dot. A target of `.` says that
+    /// there is no service.
     Srv {
         priority: u16,
         weight: u16,

@@ -1,10 +1,12 @@
-//! Decides whether the cluster has refused this node for good, and which other nodes it has refused.
+//! Decides whether the cluster has refused this node for good, and which other nodes it has
+//! refused.
 //!
-//! Such a node gets no revocations, so it must not be ready. A later process may have its name, its state may be older than the
-//! cluster's tombstones, or it may have other secrets.
+//! Such a node gets no revocations, so it must not be ready. A later process may have its name, its
+//! state may be older than the cluster's tombstones, or it may have other secrets.
 //!
-//! Nodes with different secrets refuse each other, and neither can know which has missed a rotation. So the smaller side gives way, or the
-//! one that was started later. A node gives way only to one that is ready, and only while the refusals go on, so one side always serves.
+//! Nodes with different secrets refuse each other, and neither can know which has missed a
+//! rotation. So the smaller side gives way, or the one that was started later. A node gives way
+//! only to one that is ready, and only while the refusals go on, so one side always serves.
 
 use crate::{
     member::{ClusterView, Member},
@@ -18,10 +20,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Refusals count once they have gone on for this long. By then, both sides have noticed which members they have lost.
+/// Refusals count once they have gone on for this long. By then, both sides have noticed which
+/// members they have lost.
 const LASTING: Duration = Duration::from_secs(5);
 
-/// Refusals are forgotten this long after the last one. A refused node dials about every ten seconds.
+/// Refusals are forgotten this long after the last one. A refused node dials about every ten
+/// seconds.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 
 /// Refusals of further peers are ignored.
@@ -32,7 +36,8 @@ const PEERS_MAX: usize = 1_024;
 pub struct Exclusions {
     refusals: BTreeMap<Arc<str>, RepeatedRefusal>,
     was_linked: bool,
-    /// Whether this node has given way since its last new link. It must not take over when the others are restarted.
+    /// Whether this node has given way since its last new link. It must not take over when the
+    /// others are restarted.
     has_given_way: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Decides what a node does that has never had the cluster's replicated records.
 //!
-//! It fetches them from a node that has them. It starts without them only if no node has any: every node that its seeds name, and every
-//! node that their seeds name in turn, has said that it is new too. A node that does not answer may be the one that has them, so time alone
-//! decides nothing.
+//! It fetches them from a node that has them. It starts without them only if no node has any: every
+//! node that its seeds name, and every node that their seeds name in turn, has said that it is new
+//! too. A node that does not answer may be the one that has them, so time alone decides nothing.
 
 use serde::{Deserialize, Serialize};
 use std::{

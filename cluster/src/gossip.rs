@@ -1,14 +1,18 @@
-//! Cluster membership by gossip: which nodes are in the cluster, and what each publishes about itself.
+//! Cluster membership by gossip: which nodes are in the cluster, and what each publishes about
+//! itself.
 //!
-//! Gossip has two levels, whatever the size of the cluster. A gossip group is called a ring. The members of a region gossip with each other
-//! in their region ring. A few members of each region, its representatives, also gossip in the world ring: they publish the state of their
-//! region's members there, and relay into their own region what they learn about other regions. Both rings use the chitchat library, which
-//! spreads small key-value pairs, each written by the member that it describes, and detects failures by heartbeats. Gossip travels on peer
-//! links, so every sender is authenticated.
+//! Gossip has two levels, whatever the size of the cluster. A gossip group is called a ring. The
+//! members of a region gossip with each other in their region ring. A few members of each region,
+//! its representatives, also gossip in the world ring: they publish the state of their region's
+//! members there, and relay into their own region what they learn about other regions. Both rings
+//! use the chitchat library, which spreads small key-value pairs, each written by the member that
+//! it describes, and detects failures by heartbeats. Gossip travels on peer links, so every sender
+//! is authenticated.
 //!
-//! `ring.rs` runs chitchat. `gossip_validator.rs` packs outgoing messages and checks incoming ones. `ring_table.rs` holds the member state
-//! received in one ring. `view_builder.rs` builds the [`ClusterView`] from the tables of both rings and decides what to publish.
-//! `gossip_validator.rs` also describes what a malicious member could still do.
+//! `ring.rs` runs chitchat. `gossip_validator.rs` packs outgoing messages and checks incoming ones.
+//! `ring_table.rs` holds the member state received in one ring. `view_builder.rs` builds the
+//! [`ClusterView`] from the tables of both rings and decides what to publish. `gossip_validator.rs`
+//! also describes what a malicious member could still do.
 
 mod chitchat_format;
 mod delta;
@@ -51,33 +55,38 @@ use tokio::{
 };
 use view_builder::{ENTRY_COUNT_BITS, IdentityConflict, ViewBuilder};
 
-/// How often a node starts a gossip exchange with some members of each ring. This is also about the mean time between
-/// two heartbeats, and a silent member is noticed after about eight times that.
+/// How often a node starts a gossip exchange with some members of each ring. This is also about the
+/// mean time between two heartbeats, and a silent member is noticed after about eight times that.
 pub const INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often this node's view of the cluster's members is updated from the state of chitchat, the gossip library.
+/// How often this node's view of the cluster's members is updated from the state of chitchat, the
+/// gossip library.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The members of the cluster, and what this node publishes about itself.
 pub trait Membership: Send + Sync + 'static {
     fn view(&self) -> Arc<ClusterView>;
 
-    /// Returns a channel that receives the version of this node's view of the cluster's members whenever the view changes.
+    /// Returns a channel that receives the version of this node's view of the cluster's members
+    /// whenever the view changes.
     fn changed(&self) -> watch::Receiver<u64>;
 
-    /// Replaces what this node publishes about itself by gossip. Its region and address cannot be changed, and keep their initial values.
+    /// Replaces what this node publishes about itself by gossip. Its region and address cannot be
+    /// changed, and keep their initial values.
     fn publish(&self, info: MemberInfo);
 
-    /// Announces that this node is leaving the cluster, so that other nodes do not treat it as failed. The announcement reaches all of them
-    /// within two or three gossip intervals.
+    /// Announces that this node is leaving the cluster, so that other nodes do not treat it as
+    /// failed. The announcement reaches all of them within two or three gossip intervals.
     fn leave(&self);
 
-    /// Tells all nodes to remove a dead member or region from their member lists. Returns `false` if the name is unknown, or if it is this
-    /// node or its region. A removed member that is still alive rejoins with a new generation (the number of its run).
+    /// Tells all nodes to remove a dead member or region from their member lists. Returns `false`
+    /// if the name is unknown, or if it is this node or its region. A removed member that is still
+    /// alive rejoins with a new generation (the number of its run).
     fn forget(&self, scope: &ForgetScope) -> bool;
 }
 
-/// One of the two gossip groups (rings): the members of a region, or the representatives of all regions.
+/// One of the two gossip groups (rings): the members of a region, or the representatives of all
+/// regions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum RingScope {
     Region,
@@ -89,7 +98,8 @@ pub enum RingScope {
 pub struct GossipIdentity {
     pub cluster: Arc<str>,
     pub node: Arc<str>,
-    /// The number of this run of the node. It is higher than that of any previous process with the same node name.
+    /// The number of this run of the node. It is higher than that of any previous process with the
+    /// same node name.
     pub generation: u64,
 }
 
@@ -107,13 +117,15 @@ pub struct GossipSender {
 pub enum GossipDestination {
     /// The message goes to the member with this address.
     Member(SocketAddr),
-    /// A random linked peer: of this region for [`RingScope::Region`], of any other region for [`RingScope::World`].
+    /// A random linked peer: of this region for [`RingScope::Region`], of any other region for
+    /// [`RingScope::World`].
     Anyone,
 }
 
 /// Sends gossip to peers.
 pub trait GossipTransport: Send + Sync + 'static {
-    /// Sends a gossip message if that is possible at once. Never waits, and may drop the message: the next one repeats its content.
+    /// Sends a gossip message if that is possible at once. Never waits, and may drop the message:
+    /// the next one repeats its content.
     fn send(&self, to: GossipDestination, ring: RingScope, bytes: Bytes);
 }
 
@@ -124,29 +136,36 @@ pub struct GossipTraffic {
     pub sent_bytes: u64,
     pub received_messages: u64,
     pub received_bytes: u64,
-    /// Gossip replies that were not sent, because this node had used up its bandwidth budget for gossip.
+    /// Gossip replies that were not sent, because this node had used up its bandwidth budget for
+    /// gossip.
     pub postponed: u64,
     /// Gossip messages that were dropped because they arrived faster than they could be read.
     pub dropped: u64,
-    /// Messages for this region's gossip group that were dropped because they came from members of other regions.
+    /// Messages for this region's gossip group that were dropped because they came from members of
+    /// other regions.
     pub wrong_region: u64,
-    /// Messages that were dropped because they are for a gossip group (ring) that this node is not in.
+    /// Messages that were dropped because they are for a gossip group (ring) that this node is not
+    /// in.
     pub not_in_ring: u64,
 }
 
 /// The reason why [`Gossip::run`] returned. `run` may be called again, whatever the reason is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GossipEndReason {
-    /// chitchat, the gossip library, stopped or panicked. Calling `Gossip::run` again is enough to recover.
+    /// chitchat, the gossip library, stopped or panicked. Calling `Gossip::run` again is enough to
+    /// recover.
     Stopped(String),
-    /// A peer's gossip contained a later state of this node than the node has published. Calling `Gossip::run` again gives the node a new
-    /// gossip identity (incarnation), about which no forged state exists.
+    /// A peer's gossip contained a later state of this node than the node has published. Calling
+    /// `Gossip::run` again gives the node a new gossip identity (incarnation), about which no
+    /// forged state exists.
     Forged,
-    /// Another process with this node's name has a later generation (run number). If that process is not alive, the wall clock has been set
-    /// back, and [`Gossip::raise_generation`] with a higher generation solves that. If it is alive, two processes use the same name.
+    /// Another process with this node's name has a later generation (run number). If that process
+    /// is not alive, the wall clock has been set back, and [`Gossip::raise_generation`] with a
+    /// higher generation solves that. If it is alive, two processes use the same name.
     Superseded { generation: u64, alive: bool },
-    /// An operator has removed this node from the cluster although it is alive. The removal covers its runs up to the number `generation`,
-    /// so it can join again after [`Gossip::raise_generation`].
+    /// An operator has removed this node from the cluster although it is alive. The removal covers
+    /// its runs up to the number `generation`, so it can join again after
+    /// [`Gossip::raise_generation`].
     Forgotten { generation: u64 },
 }
 
@@ -198,7 +217,8 @@ impl Gossip {
         }
     }
 
-    /// Gossips until a problem occurs. This node's view of the cluster and the state that it publishes are kept for the next call.
+    /// Gossips until a problem occurs. This node's view of the cluster and the state that it
+    /// publishes are kept for the next call.
     pub async fn run(&self) -> GossipEndReason {
         let mut rings = match OpenRings::open(self).await {
             Ok(rings) => rings,
@@ -239,7 +259,8 @@ impl Gossip {
         }
     }
 
-    /// Queues a gossip message from a peer for its gossip group (`ring`), or drops it if that is not possible. Never waits.
+    /// Queues a gossip message from a peer for its gossip group (`ring`), or drops it if that is
+    /// not possible. Never waits.
     pub fn receive(&self, from: &GossipSender, ring: RingScope, bytes: Bytes) {
         self.traffic.received(bytes.len());
         if ring == RingScope::Region && from.region != self.region {
@@ -269,28 +290,31 @@ impl Gossip {
         self.wake.notify_one();
     }
 
-    /// Sets the peers to which this node has links, with their regions. Must be called whenever they change. They are published in this
-    /// node's report of which members it sees. A link into a region from which no gossip arrives also makes this node connect the two
-    /// regions by gossip.
+    /// Sets the peers to which this node has links, with their regions. Must be called whenever
+    /// they change. They are published in this node's report of which members it sees. A link into
+    /// a region from which no gossip arrives also makes this node connect the two regions by
+    /// gossip.
     pub fn set_linked_peers(&self, peers: BTreeMap<Arc<str>, Arc<str>>) {
         lock(&self.view_builder).linked(peers);
         self.wake.notify_one();
     }
 
-    /// Like [`Membership::forget`], but for a member or region that is not in this node's view of the cluster. The removal covers all runs
-    /// whose generation (run number) is at most `generation`.
+    /// Like [`Membership::forget`], but for a member or region that is not in this node's view of
+    /// the cluster. The removal covers all runs whose generation (run number) is at most
+    /// `generation`.
     pub fn forget_unseen(&self, scope: &ForgetScope, generation: u64) {
         lock(&self.view_builder).forget_up_to(scope, generation, self.world.now());
         self.wake.notify_one();
     }
 
-    /// Whether an operator, on any node, has removed this run (`generation`) of a member from the cluster, by its name or with its region.
+    /// Whether an operator, on any node, has removed this run (`generation`) of a member from the
+    /// cluster, by its name or with its region.
     pub fn is_forgotten(&self, name: &str, region: &str, generation: u64) -> bool {
         lock(&self.view_builder).is_forgotten(name, region, generation)
     }
 
-    /// Raises this node's generation, the number that identifies its run in gossip, from the next call of [`run`](Self::run) on. A lower
-    /// value is ignored.
+    /// Raises this node's generation, the number that identifies its run in gossip, from the next
+    /// call of [`run`](Self::run) on. A lower value is ignored.
     pub fn raise_generation(&self, generation: u64) {
         self.generation.fetch_max(generation, Relaxed);
     }
@@ -299,7 +323,8 @@ impl Gossip {
         self.traffic.read()
     }
 
-    /// Returns the counts of incoming gossip that failed validation since this node last joined its gossip groups.
+    /// Returns the counts of incoming gossip that failed validation since this node last joined its
+    /// gossip groups.
     pub fn rejections(&self) -> GossipRejections {
         let mut refused = GossipRejections::default();
         for channel in [&self.region_ring, &self.world_ring] {
@@ -372,7 +397,8 @@ impl Membership for Gossip {
     }
 }
 
-/// The gossip groups (rings) that this node has joined in one run of its gossip. They are closed on drop.
+/// The gossip groups (rings) that this node has joined in one run of its gossip. They are closed on
+/// drop.
 struct OpenRings<'a> {
     gossip: &'a Gossip,
     region: OpenRing,
@@ -395,7 +421,8 @@ impl<'a> OpenRings<'a> {
         })
     }
 
-    /// Updates the member table of each gossip group from the state of chitchat, the gossip library.
+    /// Updates the member table of each gossip group from the state of chitchat, the gossip
+    /// library.
     async fn look(&self, gossip: &Gossip) {
         let now = gossip.world.now();
         self.region

@@ -1,9 +1,10 @@
-//! The health of services as regions report it, so that requests can go to another region when no local endpoint is
-//! usable.
+//! The health of services as regions report it, so that requests can go to another region when no
+//! local endpoint is usable.
 //!
-//! Each node judges endpoints by its own traffic and probes. Reports never override that, because they describe the network of another
-//! node. A region reports the median of its members' reports, so that one partitioned or faulty member shifts the result by one position at
-//! most. The admin API marks a region that reports too few usable endpoints as `doubted`.
+//! Each node judges endpoints by its own traffic and probes. Reports never override that, because
+//! they describe the network of another node. A region reports the median of its members' reports,
+//! so that one partitioned or faulty member shifts the result by one position at most. The admin
+//! API marks a region that reports too few usable endpoints as `doubted`.
 
 use crate::member::ClusterView;
 use std::{
@@ -25,7 +26,8 @@ impl ServiceHealth {
     }
 }
 
-/// Computes what a region reports from the reports of its members: for each service the lower median by usable share.
+/// Computes what a region reports from the reports of its members: for each service the lower
+/// median by usable share.
 /// Members that do not know the service are left out.
 pub fn region_health<'a>(
     members: impl Iterator<Item = &'a BTreeMap<Arc<str>, ServiceHealth>>,
@@ -41,8 +43,9 @@ pub fn region_health<'a>(
     reports.into_iter().map(middle).collect()
 }
 
-/// Returns the regions to which requests for a service may go when this node finds all local endpoints unusable: those
-/// that are reachable and have usable endpoints, the largest usable share first.
+/// Returns the regions to which requests for a service may go when this node finds all local
+/// endpoints unusable: those that are reachable and have usable endpoints, the largest usable share
+/// first.
 pub fn failover_regions<'a>(
     view: &'a ClusterView,
     service: &str,
@@ -59,8 +62,9 @@ pub fn failover_regions<'a>(
     usable
 }
 
-/// Returns the other regions that report less than half of a service's endpoints there as usable. A region in `before`
-/// stays in the result until it reports three quarters. Regions that report nothing about the service are not in it.
+/// Returns the other regions that report less than half of a service's endpoints there as usable. A
+/// region in `before` stays in the result until it reports three quarters. Regions that report
+/// nothing about the service are not in it.
 pub fn unhealthy_regions(
     view: &ClusterView,
     service: &str,
@@ -86,7 +90,8 @@ mod tests {
     use super::*;
     use crate::member::RegionView;
 
-    /// Each word of `reports` is the report of one member: usable/total, or `-` if the member does not know the service.
+    /// Each word of `reports` is the report of one member: usable/total, or `-` if the member does
+    /// not know the service.
     fn check(reports: &str, expected: Option<(u32, u32)>) {
         let members: Vec<BTreeMap<Arc<str>, ServiceHealth>> =
             reports.split_whitespace().map(one).collect();

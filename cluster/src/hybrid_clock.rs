@@ -1,9 +1,9 @@
-//! A hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014), which orders changes even if the clocks
-//! of nodes are wrong.
+//! A hybrid logical clock (Kulkarni et al., "Logical Physical Clocks", 2014), which orders changes
+//! even if the clocks of nodes are wrong.
 //!
-//! A stamp is the wall clock time, or the stamp of the replaced change plus one if that is later. A change is therefore
-//! always later than the one that it replaces. Wall clocks decide only between changes made without knowledge of each
-//! other.
+//! A stamp is the wall clock time, or the stamp of the replaced change plus one if that is later. A
+//! change is therefore always later than the one that it replaces. Wall clocks decide only between
+//! changes made without knowledge of each other.
 
 use config::unix_time;
 use std::{
@@ -11,19 +11,21 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// A timestamp of the hybrid logical clock: milliseconds since 1970 in the upper 48 bits, and a counter below.
+/// A timestamp of the hybrid logical clock: milliseconds since 1970 in the upper 48 bits, and a
+/// counter below.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Hlc(u64);
 
-/// How far ahead of the wall clock the timestamp of a change may be. A wrong time zone explains hours. A timestamp much further in the
-/// future could not be replaced by a change with a correct clock.
+/// How far ahead of the wall clock the timestamp of a change may be. A wrong time zone explains
+/// hours. A timestamp much further in the future could not be replaced by a change with a correct
+/// clock.
 const AHEAD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 const COUNTER: u32 = 16;
 
 impl Hlc {
-    /// Returns the hybrid clock timestamp of a change made at `wall` which replaces the change with the timestamp `before`, if there is
-    /// one.
+    /// Returns the hybrid clock timestamp of a change made at `wall` which replaces the change with
+    /// the timestamp `before`, if there is one.
     pub fn after(before: Option<Self>, wall: SystemTime) -> Self {
         let now = Self::at(wall);
         before.map_or(now, |before| now.max(Self(before.0.saturating_add(1))))

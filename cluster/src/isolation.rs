@@ -1,7 +1,9 @@
-//! Decides whether this node is cut off from members that may revoke keys or purge responses. `stale_ok` counts from then on.
+//! Decides whether this node is cut off from members that may revoke keys or purge responses.
+//! `stale_ok` counts from then on.
 //!
-//! That is the case while another region is unreachable. Within a single region it is the case on a side that has lost at least as many
-//! members as it has left. One lost neighbour never counts, because a second node is there so that one may fail.
+//! That is the case while another region is unreachable. Within a single region it is the case on a
+//! side that has lost at least as many members as it has left. One lost neighbour never counts,
+//! because a second node is there so that one may fail.
 
 use crate::{
     limits::MissedNodes,
@@ -13,8 +15,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// After a partition, a node counts as cut off until its records have matched those of its peers for this long. Revocations from another
-/// region may come through a neighbour that is still fetching them.
+/// After a partition, a node counts as cut off until its records have matched those of its peers
+/// for this long. Revocations from another region may come through a neighbour that is still
+/// fetching them.
 const IN_SYNC_FOR: Duration = Duration::from_secs(3);
 
 /// The longest wait for that, because records that change all the time never match.
@@ -93,7 +96,8 @@ impl IsolationState {
 }
 
 impl Isolation {
-    /// Judges a view. `missed` counts the members of the node's previous run that it has not found, and `before` is the last result.
+    /// Judges a view. `missed` counts the members of the node's previous run that it has not found,
+    /// and `before` is the last result.
     fn of(
         view: &ClusterView,
         missed: MissedNodes,
@@ -124,7 +128,8 @@ impl Isolation {
                 from: Unreached::RememberedRegion,
             });
         }
-        // Lost neighbours that still run reach no other region either, and so know that they are the side that is cut off.
+        // Lost neighbours that still run reach no other region either, and so know that they are
+        // the side that is cut off.
         if view.alive().any(|member| member.info.region != view.region) {
             return None;
         }
@@ -133,7 +138,8 @@ impl Isolation {
             .losses
             .reported
             .max(view.lost_neighbours().count() + missed.in_region);
-        // After a day, a node that is alone remembers only one of its neighbours. Before that, an operator has removed the others.
+        // After a day, a node that is alone remembers only one of its neighbours. Before that, an
+        // operator has removed the others.
         if (live, lost) == (1, 1) {
             let has_forgotten = now + FORGOTTEN_EARLIER_MAX >= since + REMEMBERED_FOR;
             return before
@@ -168,7 +174,8 @@ mod tests {
     use super::*;
     use crate::member::MemberLiveness;
 
-    /// The view of `a`. Members from `x` on are in another region, capitals are gone, and `D` is presumed dead.
+    /// The view of `a`. Members from `x` on are in another region, capitals are gone, and `D` is
+    /// presumed dead.
     fn view(members: &str, now: Instant) -> ClusterView {
         let named: Vec<_> = members
             .split(' ')

@@ -1,11 +1,13 @@
 //! Join tokens: short-lived tokens with which new nodes obtain a certificate and join the cluster.
 //!
-//! A token contains the hash of the cluster's root CA certificate, so that a new node can verify the cluster before it sends anything. It
-//! is signed with the cluster's token key, so that any node can verify it. It is valid for any number of nodes until it expires, because an
-//! autoscaling group starts all its nodes from one template.
+//! A token contains the hash of the cluster's root CA certificate, so that a new node can verify
+//! the cluster before it sends anything. It is signed with the cluster's token key, so that any
+//! node can verify it. It is valid for any number of nodes until it expires, because an autoscaling
+//! group starts all its nodes from one template.
 //!
-//! A token is `shoaljoin_` followed by the base64 of these fields: version (1 byte), key id (4), token number (8), CA hash (32), expiry in
-//! seconds since 1970 (8), role (1), length of the region (1), region, and HMAC-SHA-256 over all of that (32).
+//! A token is `shoaljoin_` followed by the base64 of these fields: version (1 byte), key id (4),
+//! token number (8), CA hash (32), expiry in seconds since 1970 (8), role (1), length of the region
+//! (1), region, and HMAC-SHA-256 over all of that (32).
 
 use crate::keyring::{KeyId, KeyPurpose, Keyring};
 use aws_lc_rs::{digest, hmac};
@@ -23,10 +25,12 @@ const VERSION: u8 = 1;
 const REGION_AT: usize = 55;
 const SIGNATURE: usize = 32;
 
-/// The maximum length of the base64 part of a join token. Longer tokens are refused without decoding.
+/// The maximum length of the base64 part of a join token. Longer tokens are refused without
+/// decoding.
 const LENGTH_MAX: usize = 512;
 
-/// A well-formed token with which a new node joins a cluster. Only [`JoinToken::verify`] checks whether this cluster issued it.
+/// A well-formed token with which a new node joins a cluster. Only [`JoinToken::verify`] checks
+/// whether this cluster issued it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     grant: JoinGrant,
@@ -74,7 +78,8 @@ pub enum JoinTokenRefusal {
     Expired {
         ago: Duration,
     },
-    /// The keyring does not hold the key that signed the token. The key was removed, or belongs to another cluster.
+    /// The keyring does not hold the key that signed the token. The key was removed, or belongs to
+    /// another cluster.
     UnknownKey(KeyId),
     /// The token's signature does not match its content.
     Forged,
@@ -110,7 +115,8 @@ impl JoinToken {
         }
     }
 
-    /// Returns the content of the token without verifying it. A joining node needs the CA's hash from it.
+    /// Returns the content of the token without verifying it. A joining node needs the CA's hash
+    /// from it.
     pub fn unverified_grant(&self) -> &JoinGrant {
         &self.grant
     }

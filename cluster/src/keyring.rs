@@ -1,11 +1,14 @@
 //! The secrets that all nodes of a cluster share, and their rotation.
 //!
-//! There are three secrets. The first seeds the hash of limit keys, so that all nodes compute the same hashes and callers cannot choose a
-//! bucket. The second is mixed into the hashes of API keys. The third signs join tokens. Each secret has up to [`KEYS_MAX`] keys, of which
-//! one is active. A rotation has three steps: every node gets the new key, every node activates it, and every node removes the old one.
-//! Nodes that are one step apart accept each other, which [`Keyring::accepts`] checks. `rotation` decides which step is next.
+//! There are three secrets. The first seeds the hash of limit keys, so that all nodes compute the
+//! same hashes and callers cannot choose a bucket. The second is mixed into the hashes of API keys.
+//! The third signs join tokens. Each secret has up to [`KEYS_MAX`] keys, of which one is active. A
+//! rotation has three steps: every node gets the new key, every node activates it, and every node
+//! removes the old one. Nodes that are one step apart accept each other, which [`Keyring::accepts`]
+//! checks. `rotation` decides which step is next.
 //!
-//! Changes that are made for the whole cluster spread from node to node. `history` orders them, and also carries the `lock_outs`.
+//! Changes that are made for the whole cluster spread from node to node. `history` orders them, and
+//! also carries the `lock_outs`.
 //!
 //! Only [`Keyring::reveal`] returns the keys, as JSON.
 
@@ -27,7 +30,8 @@ use strum::{EnumString, IntoStaticStr, VariantArray};
 /// The maximum number of keys for one purpose: the old key, the active one, and the next one.
 pub const KEYS_MAX: usize = 3;
 
-/// The maximum length of a keyring in bytes. One with all of its keys has about six hundred, and lock-outs add to that.
+/// The maximum length of a keyring in bytes. One with all of its keys has about six hundred, and
+/// lock-outs add to that.
 const LENGTH_MAX: usize = 128 << 10;
 
 #[derive(Clone, PartialEq, Eq)]
@@ -44,7 +48,8 @@ pub struct Keyring {
 )]
 #[strum(serialize_all = "snake_case")]
 pub enum KeyPurpose {
-    /// The secret key for hashing limit keys, so that all nodes agree on a key's bucket and callers cannot choose one.
+    /// The secret key for hashing limit keys, so that all nodes agree on a key's bucket and callers
+    /// cannot choose one.
     Hash,
     /// The pepper: the secret that is mixed into the stored hashes of API keys.
     Pepper,
@@ -56,17 +61,18 @@ pub enum KeyPurpose {
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretKey([u8; 32]);
 
-/// The public id of a key in the cluster's keyring. It is a hash of the key, so that two keys never share an id.
+/// The public id of a key in the cluster's keyring. It is a hash of the key, so that two keys never
+/// share an id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyId(u32);
 
-/// A hash of the three active secrets in the cluster's keyring. It is itself secret and never sent: peers exchange
-/// [`KeyringFingerprint::proof`].
+/// A hash of the three active secrets in the cluster's keyring. It is itself secret and never sent:
+/// peers exchange [`KeyringFingerprint::proof`].
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyringFingerprint([u8; 32]);
 
-/// The cluster's secret keys for one purpose, such as signing join tokens, oldest first. There is at least one and at most [`KEYS_MAX`],
-/// there are no duplicates, and `used` is one of them.
+/// The cluster's secret keys for one purpose, such as signing join tokens, oldest first. There is
+/// at least one and at most [`KEYS_MAX`], there are no duplicates, and `used` is one of them.
 #[derive(Clone, PartialEq, Eq)]
 struct KeySet {
     keys: Vec<SecretKey>,
@@ -89,8 +95,8 @@ impl KeyringFingerprint {
         Self(bits)
     }
 
-    /// Returns an HMAC that proves to the node `to` which cluster secrets the node `from` uses. The value is of no use to a third node, nor
-    /// in the other direction.
+    /// Returns an HMAC that proves to the node `to` which cluster secrets the node `from` uses. The
+    /// value is of no use to a third node, nor in the other direction.
     pub fn proof(&self, from: &str, to: &str) -> u64 {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.0));
         // A line break separates the names, because no name contains one.
@@ -108,7 +114,8 @@ impl fmt::Debug for KeyringFingerprint {
 }
 
 impl Keyring {
-    /// Creates the first keyring of a cluster. The keys must come from a cryptographic random source.
+    /// Creates the first keyring of a cluster. The keys must come from a cryptographic random
+    /// source.
     pub fn new([hash, pepper, token]: [SecretKey; 3]) -> Self {
         Self {
             hash: KeySet::of(hash),
@@ -123,7 +130,8 @@ impl Keyring {
         key_set.get(key_set.used).expect("the key in use is held")
     }
 
-    /// Returns the secret seed with which all nodes hash the keys of the limits that they count together.
+    /// Returns the secret seed with which all nodes hash the keys of the limits that they count
+    /// together.
     pub fn limit_hash_seed(&self) -> [u8; 16] {
         let bits = self.active_key(KeyPurpose::Hash).bits();
         std::array::from_fn(|at| bits[at])
@@ -170,7 +178,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// Makes a key the active one: the second step of a rotation. Every node has to hold the key before any node takes this step.
+    /// Makes a key the active one: the second step of a rotation. Every node has to hold the key
+    /// before any node takes this step.
     pub fn activate(&mut self, purpose: KeyPurpose, id: KeyId) -> Result<(), KeyringError> {
         let key_set = self.key_set_mut(purpose);
         key_set.get(id).ok_or(KeyringError::Unknown(id))?;
@@ -178,7 +187,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// Removes a key: the third step of a rotation. Every node has to have activated another key before any node takes this step.
+    /// Removes a key: the third step of a rotation. Every node has to have activated another key
+    /// before any node takes this step.
     pub fn remove(&mut self, purpose: KeyPurpose, id: KeyId) -> Result<(), KeyringError> {
         let key_set = self.key_set_mut(purpose);
         key_set.get(id).ok_or(KeyringError::Unknown(id))?;
@@ -190,7 +200,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// Returns a hash of the three cluster secrets that this keyring currently uses, one for each purpose.
+    /// Returns a hash of the three cluster secrets that this keyring currently uses, one for each
+    /// purpose.
     pub fn fingerprint(&self) -> KeyringFingerprint {
         fingerprint(
             [KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token]
@@ -198,8 +209,9 @@ impl Keyring {
         )
     }
 
-    /// Returns the fingerprint of each combination of this keyring's secrets, one for each purpose, whether active or not. A node with one
-    /// of these fingerprints is at most one step of a key rotation away. There are at most 27.
+    /// Returns the fingerprint of each combination of this keyring's secrets, one for each purpose,
+    /// whether active or not. A node with one of these fingerprints is at most one step of a key
+    /// rotation away. There are at most 27.
     pub fn fingerprints(&self) -> impl Iterator<Item = KeyringFingerprint> {
         let all = self.hash.keys.iter().flat_map(|hash| {
             let rest = self
@@ -212,7 +224,8 @@ impl Keyring {
         all.map(fingerprint)
     }
 
-    /// Whether this keyring holds the active cluster secrets of a node with this fingerprint, so that the two nodes can work together.
+    /// Whether this keyring holds the active cluster secrets of a node with this fingerprint, so
+    /// that the two nodes can work together.
     pub fn accepts(&self, theirs: KeyringFingerprint) -> bool {
         self.fingerprints().any(|ours| ours == theirs)
     }
@@ -223,8 +236,8 @@ impl Keyring {
         KeyPurpose::VARIANTS.iter().copied().all(held)
     }
 
-    /// Whether all keys that only this keyring holds are newer than the keys that both hold. The other keyring then
-    /// lacks new keys, and has not removed old ones.
+    /// Whether all keys that only this keyring holds are newer than the keys that both hold. The
+    /// other keyring then lacks new keys, and has not removed old ones.
     pub fn has_only_newer_keys_than(&self, other: &Self) -> bool {
         let newer = |purpose| {
             let key_set = self.key_set(purpose);

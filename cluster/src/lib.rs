@@ -1,7 +1,9 @@
-//! Cluster membership, the coordination of limits between nodes, persistent state, and the [`World`] trait, which abstracts a node's I/O.
+//! Cluster membership, the coordination of limits between nodes, persistent state, and the
+//! [`World`] trait, which abstracts a node's I/O.
 //!
-//! A node uses the clock, random numbers, sockets, DNS, blocking work and the disk only through that trait. `node/data_plane/src/world.rs`
-//! has the real implementation. `simulations` has a simulated one, in which a random seed determines how the network and the clock behave.
+//! A node uses the clock, random numbers, sockets, DNS, blocking work and the disk only through
+//! that trait. `node/data_plane/src/world.rs` has the real implementation. `simulations` has a
+//! simulated one, in which a random seed determines how the network and the clock behave.
 
 pub mod backoff;
 pub mod bans;

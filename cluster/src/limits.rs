@@ -1,26 +1,31 @@
-//! Rate limits and quotas that all nodes of a cluster count together, without a central store and without delaying
-//! requests.
+//! Rate limits and quotas that all nodes of a cluster count together, without a central store and
+//! without delaying requests.
 //!
-//! Each node admits or refuses requests from its local state. It reports how much it admitted and how much was requested ([`UsageReport`])
-//! to the key's *owner*, the node that coordinates the key in its region. `placement` determines the owner. The owner keeps the key's state
-//! in an [`Account`], which it can rebuild from reports, and replies with a [`LeaseGrant`]:
+//! Each node admits or refuses requests from its local state. It reports how much it admitted and
+//! how much was requested ([`UsageReport`]) to the key's *owner*, the node that coordinates the key
+//! in its region. `placement` determines the owner. The owner keeps the key's state in an
+//! [`Account`], which it can rebuild from reports, and replies with a [`LeaseGrant`]:
 //!
-//! - While there are enough tokens, the grant carries the level of the region's bucket. A node lowers its own bucket to
-//!   it, and never raises it. All nodes then share one bucket, with a short delay.
-//! - While there are not, the grant carries a lease: a rate that the node may admit by itself, or a portion of the
-//!   requests. All leases together equal what the region may admit, so that the delay costs nothing.
+//! - While there are enough tokens, the grant carries the level of the region's bucket. A node
+//!   lowers its own bucket to it, and never raises it. All nodes then share one bucket, with a
+//!   short delay.
+//! - While there are not, the grant carries a lease: a rate that the node may admit by itself, or a
+//!   portion of the requests. All leases together equal what the region may admit, so that the
+//!   delay costs nothing.
 //!
-//! Owners of the same key in different regions exchange what their regions admitted and how much was requested
-//! ([`RegionReport`]). Each takes the max-min fair share (`fair_share`) of its region. The level is charged with what
-//! all regions admitted. Regions correct an excess or a shortfall by admitting slightly less or more than the rate.
+//! Owners of the same key in different regions exchange what their regions admitted and how much
+//! was requested ([`RegionReport`]). Each takes the max-min fair share (`fair_share`) of its
+//! region. The level is charged with what all regions admitted. Regions correct an excess or a
+//! shortfall by admitting slightly less or more than the rate.
 //!
-//! Quotas are not divided among nodes. They need only the sum of what all nodes have admitted, which `quota_ledger` keeps. Concurrency
-//! limits have their own accounts, in `slot_account`.
+//! Quotas are not divided among nodes. They need only the sum of what all nodes have admitted,
+//! which `quota_ledger` keeps. Concurrency limits have their own accounts, in `slot_account`.
 //!
-//! [`KeyOwners`] determines the owners of keys, and [`AccountLedger`] holds the accounts of one node.
+//! [`KeyOwners`] determines the owners of keys, and [`AccountLedger`] holds the accounts of one
+//! node.
 //!
-//! Every item in a message, such as a report or a grant, is cumulative or replaces the previous one. Lost, repeated and reordered items are
-//! therefore harmless.
+//! Every item in a message, such as a report or a grant, is cumulative or replaces the previous
+//! one. Lost, repeated and reordered items are therefore harmless.
 
 pub mod account;
 pub mod account_ledger;
@@ -47,20 +52,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The longest that a rate limit key is blocked to pay off costs that were charged after its requests were admitted. Debt beyond that is
-/// dropped.
+/// The longest that a rate limit key is blocked to pay off costs that were charged after its
+/// requests were admitted. Debt beyond that is dropped.
 pub const CARRIED_DEBT_MAX: Duration = Duration::from_secs(31 * 24 * 3_600);
 
-/// The token bucket parameters, such as rate and burst, that a rate limit applies to each of its keys.
+/// The token bucket parameters, such as rate and burst, that a rate limit applies to each of its
+/// keys.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct RateTerms {
     /// The refill rate, in tokens per second.
     pub rate: f64,
     pub burst: f64,
-    /// What a region may admit under this rate limit while a network partition cuts it off from the other regions.
+    /// What a region may admit under this rate limit while a network partition cuts it off from the
+    /// other regions.
     pub partitioned: PartitionPolicy,
-    /// Whether requests are charged after they were admitted. Such charges arrive in unpredictable bursts that a lease cannot pace. Nodes
-    /// are therefore sent the bucket's level after each charge, and a debt is kept until the refill has covered it.
+    /// Whether requests are charged after they were admitted. Such charges arrive in unpredictable
+    /// bursts that a lease cannot pace. Nodes are therefore sent the bucket's level after each
+    /// charge, and a debt is kept until the refill has covered it.
     pub carries_debt: bool,
 }
 
@@ -89,16 +97,17 @@ impl RateTerms {
 /// One key of one limit, as all nodes of the cluster identify it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LimitKey {
-    /// This field and `check` are two parts of a hash of the limit's name and the limit key's values. `key` is used to look the limit key
-    /// up, and `check` to verify the match.
+    /// This field and `check` are two parts of a hash of the limit's name and the limit key's
+    /// values. `key` is used to look the limit key up, and `check` to verify the match.
     pub key: u64,
     pub check: u32,
     /// A hash of the limit's name.
     pub limit: u64,
 }
 
-/// Orders the items, such as usage reports, in one node's rate limit messages: by the sender's incarnation, then by sequence number. Later
-/// items replace earlier ones. Items of different senders have no order.
+/// Orders the items, such as usage reports, in one node's rate limit messages: by the sender's
+/// incarnation, then by sequence number. Later items replace earlier ones. Items of different
+/// senders have no order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ItemStamp {
     pub sender: u32,
@@ -107,21 +116,24 @@ pub struct ItemStamp {
 }
 
 impl ItemStamp {
-    /// Whether a rate limit message item with this stamp is late or repeated: it is from the same sender as `known`, and no newer.
+    /// Whether a rate limit message item with this stamp is late or repeated: it is from the same
+    /// sender as `known`, and no newer.
     pub fn is_stale(self, known: Self) -> bool {
         self.sender == known.sender
             && (self.incarnation, self.number) <= (known.incarnation, known.number)
     }
 }
 
-/// Returns the fraction, from 0 to 1, of a region's share of a rate limit that a group of its nodes may use. The group reaches `seen` of
-/// the region's `known` members, and the others have been unreachable for the time `lost`.
+/// Returns the fraction, from 0 to 1, of a region's share of a rate limit that a group of its nodes
+/// may use. The group reaches `seen` of the region's `known` members, and the others have been
+/// unreachable for the time `lost`.
 ///
-/// A node cannot distinguish dead members from unreachable ones. A group that sees more than half of the region assumes that the others are
-/// dead and takes the whole share. A smaller group takes a part in proportion to its size, and more once the others have been away for so
-/// long that they are probably dead. Exactly half takes 0.7, because in a region of two nodes, a node fails more often than the connection
-/// between them. However a region is split, its groups together take at most one and a half times its share, until they begin to assume
-/// that the others are dead.
+/// A node cannot distinguish dead members from unreachable ones. A group that sees more than half
+/// of the region assumes that the others are dead and takes the whole share. A smaller group takes
+/// a part in proportion to its size, and more once the others have been away for so long that they
+/// are probably dead. Exactly half takes 0.7, because in a region of two nodes, a node fails more
+/// often than the connection between them. However a region is split, its groups together take at
+/// most one and a half times its share, until they begin to assume that the others are dead.
 pub fn reachable_share(seen: usize, known: usize, lost: Duration) -> f64 {
     let part = match (2 * seen).cmp(&known) {
         Ordering::Greater => return 1.0,
@@ -136,17 +148,20 @@ pub fn reachable_share(seen: usize, known: usize, lost: Duration) -> f64 {
     }
 }
 
-/// A smaller part of a limit is no longer reserved for lost members, so that the others stop counting as partitioned.
+/// A smaller part of a limit is no longer reserved for lost members, so that the others stop
+/// counting as partitioned.
 const RESERVED_MIN: f64 = 0.01;
 
-/// Work that can wait is done at multiples of this interval. Messages for the same peer then leave together, and
-/// threads wake up less often.
+/// Work that can wait is done at multiples of this interval. Messages for the same peer then leave
+/// together, and threads wake up less often.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// Replaces `ROUND_INTERVAL` for limit keys whose usage is far below the limit: their non-urgent work runs at multiples of this interval.
+/// Replaces `ROUND_INTERVAL` for limit keys whose usage is far below the limit: their non-urgent
+/// work runs at multiples of this interval.
 const CALM_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns when non-urgent work on limits that is due `at` runs: at the next multiple of a fixed interval, counted from `epoch`, so that
-/// such work is batched. `calm` selects the longer interval for keys that are far below their limits.
+/// Returns when non-urgent work on limits that is due `at` runs: at the next multiple of a fixed
+/// interval, counted from `epoch`, so that such work is batched. `calm` selects the longer interval
+/// for keys that are far below their limits.
 pub fn next_round(at: Instant, epoch: Instant, calm: bool) -> Instant {
     let round = if calm {
         CALM_ROUND_INTERVAL
@@ -164,12 +179,13 @@ pub fn next_round(at: Instant, epoch: Instant, calm: bool) -> Instant {
         .unwrap_or(at)
 }
 
-/// After this time without a message about a rate limit key, a node ignores the bucket level that the key's owner node last sent, and the
-/// owner ignores the usage that a node last reported.
+/// After this time without a message about a rate limit key, a node ignores the bucket level that
+/// the key's owner node last sent, and the owner ignores the usage that a node last reported.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node's lease (its assigned part of a rate limit) allows a burst of the tokens that it earns in this many seconds.
+/// A node's lease (its assigned part of a rate limit) allows a burst of the tokens that it earns in
+/// this many seconds.
 pub const LEASE_BURST_SECONDS: f32 = 0.06;
-/// The minimum burst of a node's lease (its assigned part of a rate limit), in tokens. With a single token, the lease would earn nothing
-/// while it waits for the next request.
+/// The minimum burst of a node's lease (its assigned part of a rate limit), in tokens. With a
+/// single token, the lease would earn nothing while it waits for the next request.
 pub const LEASE_BURST_MIN: f32 = 2.0;

@@ -1,8 +1,9 @@
 //! Members of the cluster: what each publishes about itself, and how this node sees it.
 //!
-//! A member is identified by its name. Each process that runs under the name is an incarnation, numbered by its generation; the highest
-//! generation is the current one. [`MemberInfo`] is what a member publishes about itself. Other nodes decide whether a member is alive, but
-//! only the member itself can declare that it has [left](MemberState::Left).
+//! A member is identified by its name. Each process that runs under the name is an incarnation,
+//! numbered by its generation; the highest generation is the current one. [`MemberInfo`] is what a
+//! member publishes about itself. Other nodes decide whether a member is alive, but only the member
+//! itself can declare that it has [left](MemberState::Left).
 
 use crate::{health::ServiceHealth, visibility::VisibilityRow};
 use std::{
@@ -16,7 +17,8 @@ use strum::{IntoStaticStr, VariantArray};
 /// The longest name of a node, a region or a zone, in bytes.
 pub const NAME_MAX: usize = 63;
 
-/// How long an unresponsive member stays in the member list, unless it has published a shorter `forget_after`.
+/// How long an unresponsive member stays in the member list, unless it has published a shorter
+/// `forget_after`.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What a member publishes about itself.
@@ -34,10 +36,11 @@ pub struct MemberInfo {
     pub configuration: Arc<str>,
     /// The member's load in percent of its capacity. Published only within the region.
     pub load: u8,
-    /// How long other nodes keep the member in their lists after it stops responding. Published only within its region; other regions
-    /// follow what that region reports.
+    /// How long other nodes keep the member in their lists after it stops responding. Published
+    /// only within its region; other regions follow what that region reports.
     pub forget_after: Duration,
-    /// How many endpoints of each service the member judges usable. Published only within the region; regions exchange a summary.
+    /// How many endpoints of each service the member judges usable. Published only within the
+    /// region; regions exchange a summary.
     pub health: BTreeMap<Arc<str>, ServiceHealth>,
 }
 
@@ -84,7 +87,8 @@ pub enum MemberLiveness {
 pub enum MemberSource {
     /// This node is the member, or receives its heartbeats in the region's gossip group.
     Direct,
-    /// This node knows of the member through a region's representative (a node with links to other regions) of this name.
+    /// This node knows of the member through a region's representative (a node with links to other
+    /// regions) of this name.
     Representative(Arc<str>),
 }
 
@@ -95,12 +99,14 @@ pub struct ClusterView {
     pub version: u64,
     pub me: Arc<str>,
     pub region: Arc<str>,
-    /// All known members by name, including this node. A member that has left is removed after some seconds. An unresponsive member stays
-    /// for a day or for its `forget_after` time, or until an operator removes it.
+    /// All known members by name, including this node. A member that has left is removed after some
+    /// seconds. An unresponsive member stays for a day or for its `forget_after` time, or until an
+    /// operator removes it.
     pub members: BTreeMap<Arc<str>, Member>,
     /// All known regions by name, including this node's own.
     pub regions: BTreeMap<Arc<str>, RegionView>,
-    /// Each member's report of which members of this region it sees, by the reporting member's name. This node's own is always included.
+    /// Each member's report of which members of this region it sees, by the reporting member's
+    /// name. This node's own is always included.
     pub rows: BTreeMap<Arc<str>, VisibilityRow>,
     pub losses: RegionLosses,
 }
@@ -108,16 +114,19 @@ pub struct ClusterView {
 /// What is known of the members of this node's region that are gone.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct RegionLosses {
-    /// The members that were lost while this side kept the majority, or that this node has never seen alive.
+    /// The members that were lost while this side kept the majority, or that this node has never
+    /// seen alive.
     pub presumed_dead: BTreeSet<Arc<str>>,
-    /// The most members from which a live neighbour reports to be cut off. A node that starts during a partition learns of it this way.
+    /// The most members from which a live neighbour reports to be cut off. A node that starts
+    /// during a partition learns of it this way.
     pub reported: usize,
 }
 
 /// What is known of a region as a whole.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct RegionView {
-    /// Whether gossip from one of the region's representatives reaches this node, directly or through other regions.
+    /// Whether gossip from one of the region's representatives reaches this node, directly or
+    /// through other regions.
     pub reachable: bool,
     /// The members that represent the region, in order of preference.
     pub representatives: Vec<Arc<str>>,
@@ -141,7 +150,8 @@ impl Member {
 }
 
 impl ClusterView {
-    /// Builds a view for tests: node `me` sees these members, given as region and name, all alive and serving.
+    /// Builds a view for tests: node `me` sees these members, given as region and name, all alive
+    /// and serving.
     pub fn of(me: &str, members: &[(&str, &str)]) -> Self {
         let (mut known, mut regions) = (BTreeMap::new(), BTreeMap::new());
         for (region, name) in members {
@@ -206,14 +216,16 @@ impl ClusterView {
             .max(1)
     }
 
-    /// Returns when each member of this region was lost that may be serving on the other side of a partition.
+    /// Returns when each member of this region was lost that may be serving on the other side of a
+    /// partition.
     pub fn lost_neighbours(&self) -> impl Iterator<Item = Instant> {
         self.of_region(&self.region)
             .filter(|member| !self.losses.presumed_dead.contains(&member.name))
             .filter_map(Member::gone_since)
     }
 
-    /// The members by the configuration that they serve. More than one configuration is worth a warning if it lasts.
+    /// The members by the configuration that they serve. More than one configuration is worth a
+    /// warning if it lasts.
     pub fn configurations(&self) -> BTreeMap<&str, Vec<&Arc<str>>> {
         let mut held: BTreeMap<&str, Vec<&Arc<str>>> = BTreeMap::new();
         for member in self.alive() {

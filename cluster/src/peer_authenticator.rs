@@ -1,7 +1,7 @@
 //! Authenticates the other end of a connection between peers.
 //!
-//! A link trusts only the name that the connection proves, by its certificate. On loopback and in simulations
-//! [`InsecureAuthenticator`] accepts a name without proof.
+//! A link trusts only the name that the connection proves, by its certificate. On loopback and in
+//! simulations [`InsecureAuthenticator`] accepts a name without proof.
 
 use crate::{BoxFuture, BoxStream};
 use std::{io, sync::Arc};
@@ -15,13 +15,15 @@ pub struct PeerIdentity {
     pub region: Option<Arc<str>>,
 }
 
-/// Authenticates the connections between cluster nodes, and returns each stream with the peer's identity.
+/// Authenticates the connections between cluster nodes, and returns each stream with the peer's
+/// identity.
 ///
-/// An error of kind `InvalidData` means that the other side is not trusted, and says why. One of kind `InvalidInput` means that the other
-/// side does not trust this node. Both are logged for operators. Any other kind is a connection that broke.
+/// An error of kind `InvalidData` means that the other side is not trusted, and says why. One of
+/// kind `InvalidInput` means that the other side does not trust this node. Both are logged for
+/// operators. Any other kind is a connection that broke.
 pub trait PeerAuthenticator: Send + Sync + 'static {
-    /// Secures an incoming connection. The identity is `None` if the peer showed no certificate: it may then only
-    /// enrol.
+    /// Secures an incoming connection. The identity is `None` if the peer showed no certificate: it
+    /// may then only enrol.
     fn accept(
         &self,
         stream: BoxStream,
@@ -31,8 +33,8 @@ pub trait PeerAuthenticator: Send + Sync + 'static {
     fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>>;
 }
 
-/// Classifies a handshake error: `Some(true)` if this node does not trust the peer, `Some(false)` if the peer does not trust this node,
-/// `None` for any other error.
+/// Classifies a handshake error: `Some(true)` if this node does not trust the peer, `Some(false)`
+/// if the peer does not trust this node, `None` for any other error.
 pub(crate) fn is_peer_untrusted(error: &io::Error) -> Option<bool> {
     match error.kind() {
         io::ErrorKind::InvalidData => Some(true),
@@ -41,8 +43,8 @@ pub(crate) fn is_peer_untrusted(error: &io::Error) -> Option<bool> {
     }
 }
 
-/// An authenticator that sends the names of node and region in one plain line in front of the data. This proves nothing and is for loopback
-/// and simulations.
+/// An authenticator that sends the names of node and region in one plain line in front of the data.
+/// This proves nothing and is for loopback and simulations.
 pub struct InsecureAuthenticator(Option<PeerIdentity>);
 
 /// The maximum length of the plain identity line, in bytes: two names and the words around them.
@@ -56,7 +58,8 @@ impl InsecureAuthenticator {
         }))
     }
 
-    /// Creates an authenticator that connects like a node without a certificate. Such a node may only request one (enrol).
+    /// Creates an authenticator that connects like a node without a certificate. Such a node may
+    /// only request one (enrol).
     pub fn anonymous() -> Self {
         Self(None)
     }
@@ -95,7 +98,8 @@ impl PeerAuthenticator for InsecureAuthenticator {
     }
 }
 
-/// Reads the peer's identity line, one byte at a time, because everything after the line belongs to the protocol above.
+/// Reads the peer's identity line, one byte at a time, because everything after the line belongs to
+/// the protocol above.
 async fn read_identity(stream: &mut BoxStream) -> io::Result<Option<PeerIdentity>> {
     let mut line = Vec::new();
     loop {
@@ -121,7 +125,8 @@ fn identity_line(identity: Option<&PeerIdentity>) -> String {
     }
 }
 
-/// Parses a peer's identity line. The outer `None` means a malformed line, the inner one a peer without a name.
+/// Parses a peer's identity line. The outer `None` means a malformed line, the inner one a peer
+/// without a name.
 fn parse_line(line: &[u8]) -> Option<Option<PeerIdentity>> {
     let mut words = std::str::from_utf8(line).ok()?.split(' ');
     if words.next() != Some("shoal") {

@@ -1,16 +1,20 @@
-//! Connections to other cluster nodes (peers). A link is a long-lived stream that carries gossip, heartbeats, limit messages and replicated
-//! records. This module also makes and serves one-off RPCs.
+//! Connections to other cluster nodes (peers). A link is a long-lived stream that carries gossip,
+//! heartbeats, limit messages and replicated records. This module also makes and serves one-off
+//! RPCs.
 //!
-//! There is one link for each peer, whichever side dialed it. [`Peers::serve`] accepts connections. [`Peers::run`]
-//! dials targets ([`Peers::set_targets`]) and seeds ([`Peers::dial_seeds`]), and dials again when a link ends. Every
-//! task and connection belongs to one of these two futures: dropping them closes everything.
+//! There is one link for each peer, whichever side dialed it. [`Peers::serve`] accepts connections.
+//! [`Peers::run`] dials targets ([`Peers::set_targets`]) and seeds ([`Peers::dial_seeds`]), and
+//! dials again when a link ends. Every task and connection belongs to one of these two futures:
+//! dropping them closes everything.
 //!
-//! These modules contain only logic and never wait: `hello.rs` validates handshakes, `link_table.rs` chooses between two links to one peer,
-//! `outbox.rs` queues frames, `receive_limiter.rs` limits what a peer may send, `link_clock.rs` evaluates heartbeats, and
-//! `connection_limiter.rs` limits connections without a link. The others do I/O: `dial.rs` and `accept.rs` open and accept connections,
-//! `link_session.rs` runs a link from its first frame to its last, `frame_receiver.rs` reads incoming frames, and `link_state.rs` passes
-//! outgoing frames to the connection. `exchange.rs` carries large messages on separate connections, and `link_asks.rs` the
-//! requests of the side that was dialed.
+//! These modules contain only logic and never wait: `hello.rs` validates handshakes,
+//! `link_table.rs` chooses between two links to one peer, `outbox.rs` queues frames,
+//! `receive_limiter.rs` limits what a peer may send, `link_clock.rs` evaluates heartbeats, and
+//! `connection_limiter.rs` limits connections without a link. The others do I/O: `dial.rs` and
+//! `accept.rs` open and accept connections, `link_session.rs` runs a link from its first frame to
+//! its last, `frame_receiver.rs` reads incoming frames, and `link_state.rs` passes outgoing frames
+//! to the connection. `exchange.rs` carries large messages on separate connections, and
+//! `link_asks.rs` the requests of the side that was dialed.
 
 mod accept;
 mod closable_stream;
@@ -73,8 +77,8 @@ use std::{
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 
-/// The maximum number of member addresses from peers' handshakes that are added for dialing between two calls of `dial_seeds`, so that a
-/// malicious peer causes no more attempts than this.
+/// The maximum number of member addresses from peers' handshakes that are added for dialing between
+/// two calls of `dial_seeds`, so that a malicious peer causes no more attempts than this.
 const INTRODUCED_HELD_MAX: usize = 16;
 
 /// What this node tells its peers about itself.
@@ -90,7 +94,8 @@ pub struct LocalPeer {
     pub address: SocketAddr,
     /// A hash of the shared cluster secrets that this node currently uses.
     pub keyring_fingerprint: KeyringFingerprint,
-    /// The fingerprints of the cluster secrets that this node holds but does not use. Peers may use those secrets during a key rotation.
+    /// The fingerprints of the cluster secrets that this node holds but does not use. Peers may use
+    /// those secrets during a key rotation.
     pub accepted_fingerprints: Vec<KeyringFingerprint>,
     pub build: Arc<str>,
 }
@@ -107,25 +112,28 @@ pub struct DialTarget {
     pub address: SocketAddr,
 }
 
-/// Receives what peers send. Functions that are not async must not wait, because the link reads nothing else meanwhile.
+/// Receives what peers send. Functions that are not async must not wait, because the link reads
+/// nothing else meanwhile.
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Takes gossip, limit messages, records, and the announcement that the peer leaves. The link handles all other
-    /// frames itself.
+    /// Takes gossip, limit messages, records, and the announcement that the peer leaves. The link
+    /// handles all other frames itself.
     fn on_frame(&self, from: &PeerInfo, frame: Frame);
 
     fn on_link_up(&self, peer: &PeerInfo);
 
-    /// Returns the addresses of known members of a region, linked or not, for a peer of that region.
+    /// Returns the addresses of known members of a region, linked or not, for a peer of that
+    /// region.
     fn region_addresses(&self, region: &str) -> Vec<SocketAddr>;
 
     /// Called when the peer has no link any more. Not called if another link replaces this one.
     fn on_link_down(&self, peer: &PeerInfo, why: &LinkEndReason);
 
-    /// Called when a connection was closed before the peer was identified, because there are too many connections.
+    /// Called when a connection was closed before the peer was identified, because there are too
+    /// many connections.
     fn on_overload(&self);
 
-    /// Called when a link was refused, and an operator has to change something before it can be set up. The dialing side tries again about
-    /// every ten seconds.
+    /// Called when a link was refused, and an operator has to change something before it can be set
+    /// up. The dialing side tries again about every ten seconds.
     fn on_link_refused(&self, refused: &LinkRefusal);
 
     /// Describes the members that this node is in contact with, for the handshake of a link.
@@ -138,20 +146,22 @@ pub trait PeerHandler: Send + Sync + 'static {
         None
     }
 
-    /// Refuses a link if this node's state is too old for the peer, which has named this revocation.
+    /// Refuses a link if this node's state is too old for the peer, which has named this
+    /// revocation.
     fn check_state(&self, _peer: &str, _theirs: Option<OldRevocation>) -> Result<(), Refusal> {
         Ok(())
     }
 
     fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply>;
 
-    /// Handles an exchange (a bidirectional stream for large messages) that a peer has opened. The exchange ends with the future.
+    /// Handles an exchange (a bidirectional stream for large messages) that a peer has opened. The
+    /// exchange ends with the future.
     fn exchange(&self, _from: &PeerIdentity, _exchange: Exchange) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 
-    /// Answers a request for a node certificate. `from` is the member that forwards the request or renews its own certificate; `None` if
-    /// the node has no certificate yet.
+    /// Answers a request for a node certificate. `from` is the member that forwards the request or
+    /// renews its own certificate; `None` if the node has no certificate yet.
     fn enrol(
         &self,
         from: Option<&PeerIdentity>,
@@ -168,9 +178,11 @@ pub struct PeerOptions {
     pub silence_timeouts: SilenceTimeouts,
     /// How long a replaced or refused link may still transmit its last frames.
     pub linger: Duration,
-    /// How long a link that this node has dialed stays open after its peer is removed from the peers to keep links to.
+    /// How long a link that this node has dialed stays open after its peer is removed from the
+    /// peers to keep links to.
     pub unwanted_link_timeout: Duration,
-    /// How long a peer's connection may stay open without carrying a link, the long-lived stream between two nodes.
+    /// How long a peer's connection may stay open without carrying a link, the long-lived stream
+    /// between two nodes.
     pub unlinked_connection_timeout: Duration,
     pub ask: Duration,
     pub rates: ReceiveRates,
@@ -212,7 +224,8 @@ impl Default for PeerOptions {
 }
 
 impl PeerOptions {
-    /// Extends the time that peers have to answer a request, and the time that they may be silent, by `extra`.
+    /// Extends the time that peers have to answer a request, and the time that they may be silent,
+    /// by `extra`.
     pub fn with_extra_time(mut self, extra: Duration) -> Self {
         self.ask += extra;
         self.silence_timeouts.silent += extra;
@@ -221,7 +234,8 @@ impl PeerOptions {
     }
 }
 
-/// The status of a link to a peer node, for operators: its age, round-trip time, clock offset and traffic.
+/// The status of a link to a peer node, for operators: its age, round-trip time, clock offset and
+/// traffic.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkStatus {
     pub peer: Arc<PeerInfo>,
@@ -232,7 +246,8 @@ pub struct LinkStatus {
     pub silence: Duration,
     pub liveness: LinkLiveness,
     pub round_trip: Option<Duration>,
-    /// The offset of the peer's wall clock, in microseconds; positive if it is ahead of this node's.
+    /// The offset of the peer's wall clock, in microseconds; positive if it is ahead of this
+    /// node's.
     pub offset_micros: Option<i64>,
     pub bytes_in: u64,
     pub bytes_out: u64,
@@ -240,7 +255,8 @@ pub struct LinkStatus {
     pub frames_out: u64,
 }
 
-/// The status of a peer or a seed address that this node has dialed without getting a link, for operators.
+/// The status of a peer or a seed address that this node has dialed without getting a link, for
+/// operators.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FailedLink {
     /// The name of the node that is dialed; `None` for a seed.
@@ -261,7 +277,8 @@ pub fn protocols() -> (u16, u16) {
     (number(PROTOCOLS.start()), number(PROTOCOLS.end()))
 }
 
-/// A handle to this node's links (long-lived streams) to the other nodes of the cluster. Clones share the links.
+/// A handle to this node's links (long-lived streams) to the other nodes of the cluster. Clones
+/// share the links.
 #[derive(Clone)]
 pub struct Peers(Arc<PeersInner>);
 
@@ -276,9 +293,11 @@ struct PeersInner {
     /// A counter that is incremented whenever the table of links changes.
     changes: watch::Sender<u64>,
     wanted: watch::Sender<WantedLinks>,
-    /// The failed connection attempts for each wanted peer or seed address to which there is no link.
+    /// The failed connection attempts for each wanted peer or seed address to which there is no
+    /// link.
     failures: Mutex<BTreeMap<dial::DialGoal, dial::DialFailure>>,
-    /// The node that has last answered at each seed address. A load balancer's address is not that of the node.
+    /// The node that has last answered at each seed address. A load balancer's address is not that
+    /// of the node.
     seed_nodes: Mutex<BTreeMap<SocketAddr, Arc<str>>>,
     connection_limiter: Mutex<ConnectionLimiter>,
     asks: Semaphore,
@@ -294,8 +313,9 @@ struct PeersInner {
 struct WantedLinks {
     targets: BTreeMap<Arc<str>, SocketAddr>,
     seeds: BTreeSet<SocketAddr>,
-    /// The addresses of members of this region that a peer of another region has announced. They are dialed like seed addresses. The next
-    /// call of `dial_seeds` moves them to the seeds, and the call after that drops them.
+    /// The addresses of members of this region that a peer of another region has announced. They
+    /// are dialed like seed addresses. The next call of `dial_seeds` moves them to the seeds, and
+    /// the call after that drops them.
     introduced: BTreeSet<SocketAddr>,
     /// Counts the calls of [`Peers::dial_seeds`]. Each call dials every seed once more.
     round: u64,
@@ -337,13 +357,14 @@ impl Peers {
         accept::serve(&self.0, listener).await;
     }
 
-    /// Dials the wanted peers and the seed addresses, and dials again when a link ends. Never returns.
+    /// Dials the wanted peers and the seed addresses, and dials again when a link ends. Never
+    /// returns.
     pub async fn run(&self) {
         dial::run(&self.0).await;
     }
 
-    /// Sets the peers to which this node keeps links. A dialed link to any other peer is closed after a while. Links
-    /// dialed by peers are not affected.
+    /// Sets the peers to which this node keeps links. A dialed link to any other peer is closed
+    /// after a while. Links dialed by peers are not affected.
     pub fn set_targets(&self, targets: Vec<DialTarget>) {
         let us = &self.me().node;
         let targets = targets
@@ -358,9 +379,9 @@ impl Peers {
         });
     }
 
-    /// Dials each seed until it has been linked once. Dials all of them again when no link is left, and on each further
-    /// call. It should be called now and then with seeds that are not among the members: this reconnects two parts of a
-    /// cluster that have forgotten each other.
+    /// Dials each seed until it has been linked once. Dials all of them again when no link is left,
+    /// and on each further call. It should be called now and then with seeds that are not among the
+    /// members: this reconnects two parts of a cluster that have forgotten each other.
     pub fn dial_seeds(&self, seeds: Vec<SocketAddr>) {
         self.0.wanted.send_modify(|wanted| {
             wanted.seeds = seeds
@@ -371,8 +392,9 @@ impl Peers {
         });
     }
 
-    /// Changes what this node tells its peers about itself. Links stay open, unless they were set up with secrets that this node no longer
-    /// holds: these peers have to introduce themselves again. The name must not change.
+    /// Changes what this node tells its peers about itself. Links stay open, unless they were set
+    /// up with secrets that this node no longer holds: these peers have to introduce themselves
+    /// again. The name must not change.
     pub fn set_local_peer(&self, me: LocalPeer) {
         let me = Arc::new(me);
         *lock(&self.0.me) = Arc::clone(&me);
@@ -381,7 +403,8 @@ impl Peers {
         }
     }
 
-    /// As [`Peers::set_local_peer`], but all links stay open, because the peers get the new secrets over them.
+    /// As [`Peers::set_local_peer`], but all links stay open, because the peers get the new secrets
+    /// over them.
     pub fn update_local_peer(&self, me: LocalPeer) {
         *lock(&self.0.me) = Arc::new(me);
     }
@@ -395,8 +418,8 @@ impl Peers {
         self.0.me()
     }
 
-    /// Queues a frame for the peer with this address. Returns `false` if there is no link or no room, or if the frame
-    /// is gossip and the peer is silent. Never waits.
+    /// Queues a frame for the peer with this address. Returns `false` if there is no link or no
+    /// room, or if the frame is gossip and the peer is silent. Never waits.
     pub fn send_to_address(&self, to: SocketAddr, frame: Frame) -> bool {
         let link = self.0.table().at(to, |link| self.0.silent(link)).cloned();
         link.is_some_and(|link| self.0.give(&link, frame))
@@ -408,20 +431,22 @@ impl Peers {
         link.is_some_and(|link| self.0.give(&link, frame))
     }
 
-    /// Tells all peers that this node leaves the cluster. Needs a moment before [`Peers::run`] and [`Peers::serve`] are
-    /// dropped.
+    /// Tells all peers that this node leaves the cluster. Needs a moment before [`Peers::run`] and
+    /// [`Peers::serve`] are dropped.
     pub fn leave(&self) {
         for link in self.0.table().iter() {
             link.send(Frame::Leave, &self.0.counts);
         }
     }
 
-    /// Sends a request to a peer on the connection of its link. Without a link, or if a peer with protocol 1 dialed it, opens a new one.
+    /// Sends a request to a peer on the connection of its link. Without a link, or if a peer with
+    /// protocol 1 dialed it, opens a new one.
     pub async fn ask(&self, to: &str, ask: AskRequest) -> Result<AskReply, PeerCallError> {
         dial::ask(&self.0, to, ask).await
     }
 
-    /// Sends a request to the node at an address, on a new connection. Returns its name with the reply.
+    /// Sends a request to the node at an address, on a new connection. Returns its name with the
+    /// reply.
     pub async fn ask_at(
         &self,
         address: SocketAddr,
@@ -430,8 +455,8 @@ impl Peers {
         dial::ask_at(&self.0, address, ask).await
     }
 
-    /// Opens a separate connection to a linked peer for exchanges (bidirectional streams for large messages). The peer closes it after
-    /// `unlinked_connection_timeout` without a new exchange.
+    /// Opens a separate connection to a linked peer for exchanges (bidirectional streams for large
+    /// messages). The peer closes it after `unlinked_connection_timeout` without a new exchange.
     pub async fn connect_for_exchanges(
         &self,
         to: &str,
@@ -517,8 +542,9 @@ impl PeersInner {
         lock(&self.notifying)
     }
 
-    /// Queues a frame on a link, and returns whether it was accepted. A silent peer gets no gossip. If only one direction is interrupted,
-    /// the peer would otherwise consider this node alive until the link is closed, and only then begin to notice its absence.
+    /// Queues a frame on a link, and returns whether it was accepted. A silent peer gets no gossip.
+    /// If only one direction is interrupted, the peer would otherwise consider this node alive
+    /// until the link is closed, and only then begin to notice its absence.
     fn give(&self, link: &Link, frame: Frame) -> bool {
         let is_withheld = matches!(frame, Frame::Gossip { .. }) && self.silent(link);
         !is_withheld && link.send(frame, &self.counts)
@@ -551,8 +577,9 @@ impl PeersInner {
         link.liveness(self.world.now(), &self.options.silence_timeouts) != LinkLiveness::Alive
     }
 
-    /// Returns the addresses of some known members of the peer's region, for the peer to dial. The peer might know none of them, and this
-    /// node might not take part in the gossip that would tell that region about the peer.
+    /// Returns the addresses of some known members of the peer's region, for the peer to dial. The
+    /// peer might know none of them, and this node might not take part in the gossip that would
+    /// tell that region about the peer.
     fn introductions(&self, to: &PeerInfo) -> Vec<SocketAddr> {
         if to.region == self.me().region {
             return Vec::new();
@@ -606,7 +633,8 @@ impl PeersInner {
             &self.counts.refused_to_us
         };
         counts.add(refused.reason);
-        // Two links were dialed at the same time, or a node is among its own seeds. Nothing has to be changed.
+        // Two links were dialed at the same time, or a node is among its own seeds. Nothing has to
+        // be changed.
         if !matches!(refused.reason, Reason::Duplicate | Reason::Itself) {
             self.handler.on_link_refused(refused);
         }

@@ -1,4 +1,5 @@
-//! State that every request writes, kept once for each worker thread so that cores do not wait for each other.
+//! State that every request writes, kept once for each worker thread so that cores do not wait for
+//! each other.
 
 use std::{
     cell::Cell,
@@ -11,7 +12,8 @@ use std::{
 /// The number of per-thread slots. Further threads share a slot with another thread.
 pub const WORKER_SLOTS: usize = 16;
 
-/// One value for each worker thread. A worker writes its own value; code that needs the total reads all of them.
+/// One value for each worker thread. A worker writes its own value; code that needs the total reads
+/// all of them.
 #[derive(Debug, Default)]
 pub struct PerWorker<T>([OwnCacheLine<T>; WORKER_SLOTS]);
 
@@ -33,8 +35,9 @@ impl<T> PerWorker<T> {
 /// The number of slots that [`LazyPerWorker`] allocates together.
 const GROUP_SLOTS: usize = 4;
 
-/// Per-worker values for objects of which there may be thousands. Slots are allocated in groups at their first write, so an object without
-/// requests has none, and a node with few threads does not pay for all slots.
+/// Per-worker values for objects of which there may be thousands. Slots are allocated in groups at
+/// their first write, so an object without requests has none, and a node with few threads does not
+/// pay for all slots.
 #[derive(Debug, Default)]
 pub struct LazyPerWorker<T>(
     [OnceLock<Box<[OwnCacheLine<T>; GROUP_SLOTS]>>; WORKER_SLOTS / GROUP_SLOTS],
@@ -46,8 +49,8 @@ impl<T: Default> LazyPerWorker<T> {
         self.allocated(own_slot())
     }
 
-    /// Returns the per-worker values of all other threads, beginning with the next one's, so that threads do not all turn to the same value
-    /// first.
+    /// Returns the per-worker values of all other threads, beginning with the next one's, so that
+    /// threads do not all turn to the same value first.
     pub fn others(&self) -> impl Iterator<Item = &T> {
         let own = own_slot();
         (1..WORKER_SLOTS).filter_map(move |step| self.existing((own + step) % WORKER_SLOTS))
@@ -71,7 +74,8 @@ impl<T: Default> LazyPerWorker<T> {
     }
 }
 
-/// Returns the calling thread's slot: a number below [`WORKER_SLOTS`] that stays the same for the thread.
+/// Returns the calling thread's slot: a number below [`WORKER_SLOTS`] that stays the same for the
+/// thread.
 #[inline]
 pub fn own_slot() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);

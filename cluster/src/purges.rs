@@ -1,9 +1,10 @@
 //! Decides which cache purges a node sends to which peers, and which received purges are new.
 //!
-//! Each node numbers its purges in its own log, and keeps the latest entries of every node's log. The node that makes a purge pushes it to
-//! all its peers, and each node with links to other regions forwards it across the region boundary. Peers also exchange their log
-//! positions, and are sent the entries that they lack. This repairs the effects of lost frames and network partitions, over any path. A gap
-//! that cannot be filled is reported, and the cache is emptied.
+//! Each node numbers its purges in its own log, and keeps the latest entries of every node's log.
+//! The node that makes a purge pushes it to all its peers, and each node with links to other
+//! regions forwards it across the region boundary. Peers also exchange their log positions, and are
+//! sent the entries that they lack. This repairs the effects of lost frames and network partitions,
+//! over any path. A gap that cannot be filled is reported, and the cache is emptied.
 
 mod other_caches;
 
@@ -15,16 +16,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a log of cache purges is kept after its last purge. No cached response may be served for longer without revalidation.
+/// How long a log of cache purges is kept after its last purge. No cached response may be served
+/// for longer without revalidation.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(25 * 60 * 60);
 
 /// The maximum number of cache purges that are kept, in the purge logs of all nodes together.
 const KEPT_MAX: usize = 1 << 18;
 
-/// The maximum number of cache purge messages that are sent to a peer at once. Its outbox has room for twice as many.
+/// The maximum number of cache purge messages that are sent to a peer at once. Its outbox has room
+/// for twice as many.
 const MESSAGES_MAX: usize = 8;
 
-/// A position in a log of cache purges. A node that has reached it has applied all purges before it.
+/// A position in a log of cache purges. A node that has reached it has applied all purges before
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PurgePosition {
     pub log: u64,
@@ -41,7 +45,8 @@ pub struct PurgeLogs {
 struct PurgeLog {
     /// The sequence number of the next cache purge in this log.
     next: u64,
-    /// The most recent cache purges in this log, in order. They end just before the sequence number `next`.
+    /// The most recent cache purges in this log, in order. They end just before the sequence number
+    /// `next`.
     recent: VecDeque<Purge>,
     /// The sequence number before which this log's cache purges have been pushed to peers.
     pushed: u64,
@@ -53,12 +58,14 @@ struct PurgeLog {
 #[derive(Default, PartialEq, Eq, Debug)]
 pub struct ReceivedPurges {
     pub purges: Vec<Purge>,
-    /// Whether some purges were missed and cannot be fetched any more, so that the cache has to be emptied.
+    /// Whether some purges were missed and cannot be fetched any more, so that the cache has to be
+    /// emptied.
     pub has_gap: bool,
     pub replies: Vec<PurgeMessage>,
 }
 
-/// The messages with new cache purges to push: one list for the linked peers of this region, and one for those of other regions.
+/// The messages with new cache purges to push: one list for the linked peers of this region, and
+/// one for those of other regions.
 #[derive(Default)]
 pub struct PushedPurges {
     pub to_region: Vec<PurgeMessage>,
@@ -66,7 +73,8 @@ pub struct PushedPurges {
 }
 
 impl PurgeLogs {
-    /// Adds purges that this node has made. `random` is the id of its log, should it need a new one.
+    /// Adds purges that this node has made. `random` is the id of its log, should it need a new
+    /// one.
     pub fn add(&mut self, purges: &[Purge], random: u64, now: Instant) -> PurgePosition {
         // A log that peers may be about to forget is not continued.
         let is_current = |id: &u64| {
@@ -94,8 +102,8 @@ impl PurgeLogs {
             .is_some_and(|log| log.next >= position.next)
     }
 
-    /// Returns a message that says how far this node has got in each node's log of cache purges, so that a peer can tell which purges it
-    /// lacks.
+    /// Returns a message that says how far this node has got in each node's log of cache purges, so
+    /// that a peer can tell which purges it lacks.
     pub fn positions(&mut self, now: Instant) -> PurgeMessage {
         self.forget(|log| log.forgotten_at <= now);
         PurgeMessage::Positions(self.logs.iter().map(|(id, log)| (*id, log.next)).collect())
@@ -126,8 +134,9 @@ impl PurgeLogs {
         received
     }
 
-    /// Returns messages with the cache purges that were added or received since the last call, to push to peers. Purges that do not fit
-    /// into `MESSAGES_MAX` messages reach a peer when it next reports how far it has got in the logs.
+    /// Returns messages with the cache purges that were added or received since the last call, to
+    /// push to peers. Purges that do not fit into `MESSAGES_MAX` messages reach a peer when it next
+    /// reports how far it has got in the logs.
     pub fn take_pushed(&mut self, now: Instant) -> PushedPurges {
         let own = self.own;
         let pushed = PushedPurges {
@@ -181,7 +190,8 @@ impl PurgeLogs {
         self.kept += new.len();
     }
 
-    /// Builds the messages with the cache purges in each node's log, starting at the sequence number that `from` returns for that log.
+    /// Builds the messages with the cache purges in each node's log, starting at the sequence
+    /// number that `from` returns for that log.
     fn batches(
         &self,
         from: impl Fn(u64, &PurgeLog) -> Option<u64>,
@@ -189,7 +199,8 @@ impl PurgeLogs {
     ) -> Vec<PurgeMessage> {
         let mut messages = Vec::<Vec<PurgeBatch>>::new();
         let mut room = 0;
-        // A log that is about to be forgotten is not passed on, or two peers would remind each other of it for ever.
+        // A log that is about to be forgotten is not passed on, or two peers would remind each
+        // other of it for ever.
         'logs: for (id, log) in self
             .logs
             .iter()
@@ -286,8 +297,8 @@ mod tests {
             .collect()
     }
 
-    /// Has `behind` send its log positions to `ahead` and apply the replies, until there are none. Returns the cache purges that were new
-    /// to `behind`, and whether it has missed some for good.
+    /// Has `behind` send its log positions to `ahead` and apply the replies, until there are none.
+    /// Returns the cache purges that were new to `behind`, and whether it has missed some for good.
     fn repair(behind: &mut PurgeLogs, ahead: &mut PurgeLogs, now: Instant) -> (Vec<Purge>, bool) {
         let mut made = Vec::new();
         let mut has_gap = false;

@@ -1,7 +1,8 @@
 //! Tracks the cluster members that a node knew before its restart and has not heard of since.
 //!
-//! Gossip state is empty after each start, so after an outage of all nodes the first one to return would not notice that any member is
-//! missing. Operators see these peers as gone. Links, gossip and limits ignore them, except for limits with `partitioned = "keep"`.
+//! Gossip state is empty after each start, so after an outage of all nodes the first one to return
+//! would not notice that any member is missing. Operators see these peers as gone. Links, gossip
+//! and limits ignore them, except for limits with `partitioned = "keep"`.
 
 use crate::{
     member::{
@@ -40,8 +41,8 @@ impl RememberedPeers {
         }
     }
 
-    /// Removes the peers that gossip lists again from the missing peers of the previous run. Removes all others once `REMEMBERED_FOR` has
-    /// passed since this node's start.
+    /// Removes the peers that gossip lists again from the missing peers of the previous run.
+    /// Removes all others once `REMEMBERED_FOR` has passed since this node's start.
     pub fn update(&mut self, view: &ClusterView, now: Instant) {
         let is_over = now >= self.started + REMEMBERED_FOR;
         self.retain(|peer| !is_over && !view.members.contains_key(&peer.name));
@@ -51,12 +52,14 @@ impl RememberedPeers {
         self.missing.retain(|_, peer| keep(peer));
     }
 
-    /// Returns the peers of the previous run that have not been heard of in this one, sorted by name.
+    /// Returns the peers of the previous run that have not been heard of in this one, sorted by
+    /// name.
     pub fn missing(&self) -> impl Iterator<Item = &KnownPeer> {
         self.missing.values()
     }
 
-    /// Returns a live member that has been running since before this node last stopped, and so knows which members have left meanwhile.
+    /// Returns a live member that has been running since before this node last stopped, and so
+    /// knows which members have left meanwhile.
     pub fn survivor<'a>(&self, view: &'a ClusterView) -> Option<&'a Member> {
         self.previous
             .iter()
@@ -76,8 +79,9 @@ impl RememberedPeers {
             })
     }
 
-    /// Returns the view of the cluster with the peers added that this node knew before its restart and has not heard of since. They count
-    /// as gone since its start, and fields that only they could report are empty.
+    /// Returns the view of the cluster with the peers added that this node knew before its restart
+    /// and has not heard of since. They count as gone since its start, and fields that only they
+    /// could report are empty.
     pub fn add_to(&self, mut view: Arc<ClusterView>) -> Arc<ClusterView> {
         for peer in self.missing() {
             let info = MemberInfo {

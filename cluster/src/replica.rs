@@ -1,11 +1,15 @@
-//! Replicated records, such as clients and API keys. Every node holds all of them, and any node may change them without coordination.
+//! Replicated records, such as clients and API keys. Every node holds all of them, and any node may
+//! change them without coordination.
 //!
-//! Each record contains the author, content and time of its changes. Merging two versions of a record gives the same result on every node
-//! and in every order (`replica/record.rs`). A change is sent to all linked peers. Nodes that missed it find the difference by comparing a
-//! hash tree (`replica/digest.rs`): first the root, then branches, then leaves, and finally the records of leaves that differ.
+//! Each record contains the author, content and time of its changes. Merging two versions of a
+//! record gives the same result on every node and in every order (`replica/record.rs`). A change is
+//! sent to all linked peers. Nodes that missed it find the difference by comparing a hash tree
+//! (`replica/digest.rs`): first the root, then branches, then leaves, and finally the records of
+//! leaves that differ.
 //!
-//! A record is never removed just because another node lacks it, so a node without data cannot erase the data of others. Records are
-//! removed by their age (`replica/retention.rs`). This module also limits the number of records, to `RECORDS_MAX`.
+//! A record is never removed just because another node lacks it, so a node without data cannot
+//! erase the data of others. Records are removed by their age (`replica/retention.rs`). This module
+//! also limits the number of records, to `RECORDS_MAX`.
 
 mod compressed_records;
 mod digest;
@@ -39,32 +43,34 @@ use std::{
 /// The maximum number of replicated records, such as clients and API keys, that a node holds.
 pub const RECORDS_MAX: usize = 1_000_000;
 
-/// The maximum total length of encoded records. Audit records may take half of it, so that there is always room for the
-/// changes that they describe.
+/// The maximum total length of encoded records. Audit records may take half of it, so that there is
+/// always room for the changes that they describe.
 const BYTES_MAX: usize = 256 << 20;
 
-/// The total size in bytes that all replicated records may reach by changes to existing ones. It is above `BYTES_MAX`, so that records can
-/// still be changed when there is no room for new ones.
+/// The total size in bytes that all replicated records may reach by changes to existing ones. It is
+/// above `BYTES_MAX`, so that records can still be changed when there is no room for new ones.
 const GROWN_MAX: usize = BYTES_MAX / 4 * 5;
 
 /// How full the replica may be, as [`Replica::fill`], for a new revocation or ACME record.
 const FILL_FOR_REVOCATIONS: f64 = 1.75;
-/// The same for a signing key, an operator's token, and any record that another node has had room for.
+/// The same for a signing key, an operator's token, and any record that another node has had room
+/// for.
 const FILL_MAX: f64 = 2.0;
 
-/// The maximum total size in bytes of the records in one leaf of the hash tree. Random ids never reach it: if a million records take all
-/// the room, a leaf has a sixteenth of this.
+/// The maximum total size in bytes of the records in one leaf of the hash tree. Random ids never
+/// reach it: if a million records take all the room, a leaf has a sixteenth of this.
 const LEAF_MAX: usize = 1 << 20;
 
-/// The maximum number of lost edits (record edits overwritten by concurrent ones), of which the latest are kept, and (next constant) how
-/// long they are kept.
+/// The maximum number of lost edits (record edits overwritten by concurrent ones), of which the
+/// latest are kept, and (next constant) how long they are kept.
 pub const LOST_MAX: usize = 1_000;
 const LOST_KEPT: Duration = DAY.saturating_mul(30);
 
 #[derive(Debug, Default)]
 pub struct Replica {
     held: CompressedRecords,
-    /// The total size in bytes of all encoded replicated records, and (next field) of the audit records among them.
+    /// The total size in bytes of all encoded replicated records, and (next field) of the audit
+    /// records among them.
     bytes: usize,
     audit_bytes: usize,
     retention: Retention,
@@ -79,10 +85,12 @@ pub struct MergeResult {
     pub record: Record,
     /// Whether the merge has changed the record that this node holds.
     pub changed: bool,
-    /// Whether the merged record differs from the version that the sender sent, so that the sender needs an update.
+    /// Whether the merged record differs from the version that the sender sent, so that the sender
+    /// needs an update.
     pub is_sender_behind: bool,
     pub lost: Vec<LostEdit>,
-    /// Earlier lost edits (record edits overwritten by concurrent ones) that were dropped from their list to make room.
+    /// Earlier lost edits (record edits overwritten by concurrent ones) that were dropped from
+    /// their list to make room.
     pub forgotten: Vec<LostEdit>,
 }
 
@@ -109,7 +117,8 @@ impl fmt::Display for RecordRefusal {
     }
 }
 
-/// A request to create, change or end (delete) a replicated record, with its author and the new content.
+/// A request to create, change or end (delete) a replicated record, with its author and the new
+/// content.
 #[derive(Clone, Debug)]
 pub struct RecordEdit {
     pub id: RecordId,
@@ -129,7 +138,8 @@ impl Replica {
         self.len() == 0
     }
 
-    /// Returns the fraction of the capacity for replicated records that is in use, from 0 to 1, or more if the reserve is in use.
+    /// Returns the fraction of the capacity for replicated records that is in use, from 0 to 1, or
+    /// more if the reserve is in use.
     pub fn fill(&self) -> f64 {
         (self.len() as f64 / RECORDS_MAX as f64).max(self.bytes as f64 / BYTES_MAX as f64)
     }
@@ -182,7 +192,8 @@ impl Replica {
             record.groups.insert(number, next);
         }
         if edit.end && record.end.is_none() {
-            // A record with a stamp far in the future can still be ended, because an end counts whatever its stamp is.
+            // A record with a stamp far in the future can still be ended, because an end counts
+            // whatever its stamp is.
             let before = Some(record.stamp()).filter(|before| !before.is_ahead(wall));
             record.end = Some(RecordEnd {
                 stamp: Hlc::after(before, self.retention.time_of_end(wall)),
@@ -191,7 +202,8 @@ impl Replica {
             });
         }
         self.check(&record, self.fill_allowed(&record, wall), wall)?;
-        // Ending a record is possible without room. Records that other nodes have changed are accepted, too.
+        // Ending a record is possible without room. Records that other nodes have changed are
+        // accepted, too.
         let grows = record.end.is_none()
             && self
                 .held
@@ -248,7 +260,8 @@ impl Replica {
         mut theirs: Record,
         wall: SystemTime,
     ) -> Result<MergeResult, RecordRefusal> {
-        // A revocation counts whatever the clock of its node said. The earlier stamp then replaces the wrong one everywhere.
+        // A revocation counts whatever the clock of its node said. The earlier stamp then replaces
+        // the wrong one everywhere.
         let now = self.retention.time_of_end(wall);
         let is_restamped = theirs
             .end
@@ -313,7 +326,8 @@ impl Replica {
         })
     }
 
-    /// Adds a replicated record that was read from this node's own disk, without checking whether its timestamp is in the future.
+    /// Adds a replicated record that was read from this node's own disk, without checking whether
+    /// its timestamp is in the future.
     pub fn load(&mut self, record: &Record) {
         self.put(record);
     }
@@ -346,13 +360,14 @@ impl Replica {
         }
     }
 
-    /// Returns the edits of replicated records that were overwritten by concurrent ones, oldest first.
+    /// Returns the edits of replicated records that were overwritten by concurrent ones, oldest
+    /// first.
     pub fn lost(&self) -> impl Iterator<Item = &LostEdit> {
         self.lost.values()
     }
 
-    /// Remembers a record edit that a concurrent one has overwritten. Returns the edit that is dropped, if any: the oldest one if the list
-    /// is full, or `lost` itself if it is too old.
+    /// Remembers a record edit that a concurrent one has overwritten. Returns the edit that is
+    /// dropped, if any: the oldest one if the list is full, or `lost` itself if it is too old.
     pub fn keep_lost(&mut self, lost: LostEdit, wall: SystemTime) -> Option<LostEdit> {
         if lost.group.stamp.wall_time() + LOST_KEPT <= wall {
             return Some(lost);
@@ -366,7 +381,8 @@ impl Replica {
         }
     }
 
-    /// Whether this node has the record `id` in its version at `stamp` or a later one, or has it as ended (deleted).
+    /// Whether this node has the record `id` in its version at `stamp` or a later one, or has it as
+    /// ended (deleted).
     pub fn knows(&self, id: RecordId, stamp: Hlc) -> bool {
         self.get(id)
             .is_some_and(|record| record.end.is_some() || record.stamp() >= stamp)
@@ -394,8 +410,8 @@ impl Replica {
             .collect()
     }
 
-    /// Given the ids and version hashes of another node's replicated records, returns the ids of those that this node lacks or has in a
-    /// different version.
+    /// Given the ids and version hashes of another node's replicated records, returns the ids of
+    /// those that this node lacks or has in a different version.
     pub fn missing(&self, theirs: &[(RecordId, u64)]) -> Vec<RecordId> {
         let mut ours = self.held.reader();
         let mut known = |id: RecordId, version: u64| {
@@ -419,12 +435,14 @@ impl Replica {
             .filter_map(move |id| Some((id, held.get(id)?.clone())))
     }
 
-    /// Encodes the records with these ids into one batch for a peer, as many as fit into `bytes_max`.
+    /// Encodes the records with these ids into one batch for a peer, as many as fit into
+    /// `bytes_max`.
     pub fn batch(&self, ids: impl IntoIterator<Item = RecordId>, bytes_max: usize) -> Bytes {
         as_many_as_fit(self.encoded(ids).map(|(_, written)| written), bytes_max)
     }
 
-    /// Encodes the records in these leaves of the hash tree into one batch for a peer, as many as fit into `bytes_max`.
+    /// Encodes the records in these leaves of the hash tree into one batch for a peer, as many as
+    /// fit into `bytes_max`.
     pub fn encode_leaves(&self, leaves: &BTreeSet<u16>, bytes_max: usize) -> Bytes {
         as_many_as_fit(
             leaves
@@ -480,7 +498,8 @@ pub fn batches(sent: &[Record], bytes_max: usize) -> Vec<Bytes> {
     batches
 }
 
-/// Decodes a batch of replicated records. Malformed records are `None`; decoding ends if the length of one is invalid.
+/// Decodes a batch of replicated records. Malformed records are `None`; decoding ends if the length
+/// of one is invalid.
 pub fn read_batch(batch: &[u8]) -> impl Iterator<Item = Option<Record>> {
     records::read_batch(batch).map(|record| record.ok().and_then(Record::of))
 }

@@ -1,10 +1,12 @@
-//! The hash function with which nodes choose the owners of limit keys and the representatives of regions, and derive member ids. All nodes
-//! have to get the same results, so the function must not change.
+//! The hash function with which nodes choose the owners of limit keys and the representatives of
+//! regions, and derive member ids. All nodes have to get the same results, so the function must not
+//! change.
 
 use fnv::FnvHasher;
 use std::hash::Hasher;
 
-/// Hashes all parts with 64-bit FNV-1a and a final mix, because FNV's upper bits are poor for short strings.
+/// Hashes all parts with 64-bit FNV-1a and a final mix, because FNV's upper bits are poor for short
+/// strings.
 pub fn stable_hash(parts: &[&[u8]]) -> u64 {
     let mut hash = FnvHasher::default();
     for part in parts {

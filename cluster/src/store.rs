@@ -1,12 +1,14 @@
-//! What a node stores across restarts: its identity, the peers that it knew, and its last configuration.
+//! What a node stores across restarts: its identity, the peers that it knew, and its last
+//! configuration.
 //!
-//! This state is small, so it is served from memory and changes are written through to a file. The file is open only during a write, so
-//! that `shoal cluster token` can read it while the node runs. Reading never changes the file.
+//! This state is small, so it is served from memory and changes are written through to a file. The
+//! file is open only during a write, so that `shoal cluster token` can read it while the node runs.
+//! Reading never changes the file.
 //!
-//! Problems with the file never stop a node. If it cannot be read, the node starts with an empty store. If it cannot be
-//! written, the node continues and tries again with the next write. [`NodeStore::trouble`] has the reason. A damaged
-//! file is not touched, so that an operator may recover something from it. A single damaged record in an intact file is
-//! ignored.
+//! Problems with the file never stop a node. If it cannot be read, the node starts with an empty
+//! store. If it cannot be written, the node continues and tries again with the next write.
+//! [`NodeStore::trouble`] has the reason. A damaged file is not touched, so that an operator may
+//! recover something from it. A single damaged record in an intact file is ignored.
 
 mod backup;
 mod backup_loss;
@@ -39,19 +41,22 @@ use std::{
 /// The name of the file in `[node] state_dir` that holds the node's own state.
 pub const NODE_FILE: &str = "node.redb";
 
-/// The name of the file that is locked while a node runs: two nodes with the same directory would use the same name.
+/// The name of the file that is locked while a node runs: two nodes with the same directory would
+/// use the same name.
 const LOCK: &str = "node.lock";
 
-/// How many times to try to open a file that another process uses, such as a backup. Each attempt waits for a while by itself.
+/// How many times to try to open a file that another process uses, such as a backup. Each attempt
+/// waits for a while by itself.
 const TRIES: usize = 20;
 
-/// A persistent key-value store, whose entries (records) are bytes under a name. Every call may block.
+/// A persistent key-value store, whose entries (records) are bytes under a name. Every call may
+/// block.
 pub trait KeyValueStore: Send + Sync + 'static {
     /// Reads all records, without writing anything.
     fn read(&self) -> Result<StoredRecords, StoreError>;
 
-    /// Reads all records one after the other, without holding them in memory. Other processes may be unable to write
-    /// meanwhile.
+    /// Reads all records one after the other, without holding them in memory. Other processes may
+    /// be unable to write meanwhile.
     fn each(&self, take: &mut dyn FnMut(&str, &[u8])) -> Result<(), StoreError> {
         for (name, content) in self.read()? {
             take(&name, &content);
@@ -77,7 +82,8 @@ pub enum StoreError {
     Full {
         file: PathBuf,
     },
-    /// The file cannot be written because of its permissions, or because the disk is mounted read-only.
+    /// The file cannot be written because of its permissions, or because the disk is mounted
+    /// read-only.
     NotWritable {
         file: PathBuf,
     },
@@ -99,11 +105,12 @@ pub enum StoreError {
     },
 }
 
-/// The persistent state of a node. Calls that change it write to disk, so they belong into [`crate::World::offload`]. A
-/// change is effective at once, even if it could not be written.
+/// The persistent state of a node. Calls that change it write to disk, so they belong into
+/// [`crate::World::offload`]. A change is effective at once, even if it could not be written.
 pub struct NodeStore {
     store: Option<Box<dyn KeyValueStore>>,
-    /// Locked during disk access, which may take any time. Reading the state in memory does not need this lock.
+    /// Locked during disk access, which may take any time. Reading the state in memory does not
+    /// need this lock.
     disk_access: Mutex<()>,
     inner: Mutex<NodeStoreInner>,
     _lock: Option<Box<dyn DiskFile>>,
@@ -112,12 +119,14 @@ pub struct NodeStore {
 #[derive(Default)]
 struct NodeStoreInner {
     records: StoredRecords,
-    /// The names of the entries of the node's state that have changed in memory and are not on disk yet.
+    /// The names of the entries of the node's state that have changed in memory and are not on disk
+    /// yet.
     unwritten: BTreeSet<String>,
     /// The names of the records that could not be read.
     damaged: Vec<String>,
     trouble: Option<StoreError>,
-    /// Why the file could not be read at the start. It may have secrets that this run must not replace with its own.
+    /// Why the file could not be read at the start. It may have secrets that this run must not
+    /// replace with its own.
     unread: Option<StoreError>,
 }
 
@@ -138,7 +147,8 @@ const HAD_CLIENTS: &str = "had-clients";
 const RUN: &str = "run";
 
 impl NodeStore {
-    /// Opens the store of a node that is about to run. Fails only if another node uses the same directory.
+    /// Opens the store of a node that is about to run. Fails only if another node uses the same
+    /// directory.
     pub fn open(disk: Arc<dyn Disk>, directory: Option<&Path>) -> Result<Self, StoreError> {
         let Some(directory) = directory else {
             return Ok(Self::without(None, StoreError::NoStateDir));
@@ -150,7 +160,8 @@ impl NodeStore {
                     file: directory.join(LOCK),
                 });
             }
-            // If the lock file cannot be created, the store cannot be written either, and `trouble` reports that.
+            // If the lock file cannot be created, the store cannot be written either, and `trouble`
+            // reports that.
             Err(_) => None,
         };
         let read = || {
@@ -168,7 +179,8 @@ impl NodeStore {
         Ok(node_store)
     }
 
-    /// Opens the store of a node that may be running, to read or change it. Any problem is an error here.
+    /// Opens the store of a node that may be running, to read or change it. Any problem is an error
+    /// here.
     pub fn open_shared(disk: Arc<dyn Disk>, directory: Option<&Path>) -> Result<Self, StoreError> {
         let directory = directory.ok_or(StoreError::NoStateDir)?;
         let node_store = Self::from_store(Box::new(redb::RedbFile::new(
@@ -221,7 +233,8 @@ impl NodeStore {
         }
     }
 
-    /// Returns the storage error, if any, because of which current data would be lost if the node stopped now.
+    /// Returns the storage error, if any, because of which current data would be lost if the node
+    /// stopped now.
     pub fn trouble(&self) -> Option<StoreError> {
         self.inner().trouble.clone()
     }
@@ -231,8 +244,9 @@ impl NodeStore {
         self.inner().damaged.clone()
     }
 
-    /// Stores and returns a new generation, the number that identifies this run of the node. It is higher than every previous one that is
-    /// known, and almost certainly than those that were lost with a disk.
+    /// Stores and returns a new generation, the number that identifies this run of the node. It is
+    /// higher than every previous one that is known, and almost certainly than those that were lost
+    /// with a disk.
     pub fn begin_generation(&self, wall: SystemTime) -> u64 {
         let stored = self.read(GENERATION, |bytes| {
             bytes.try_into().ok().map(u64::from_le_bytes)
@@ -242,13 +256,14 @@ impl NodeStore {
         generation
     }
 
-    /// Stores a higher generation (the number of this run of the node), after other nodes have reported a later one. The next one will be
-    /// higher still.
+    /// Stores a higher generation (the number of this run of the node), after other nodes have
+    /// reported a later one. The next one will be higher still.
     pub fn raise_generation(&self, generation: u64) {
         let _ = self.write(GENERATION, generation.to_le_bytes().to_vec());
     }
 
-    /// Records that the node has started. If its previous run did not end cleanly with [`Self::end_run`], returns when that run began.
+    /// Records that the node has started. If its previous run did not end cleanly with
+    /// [`Self::end_run`], returns when that run began.
     pub fn begin_run(&self, wall: SystemTime) -> Option<SystemTime> {
         let unended = self
             .read(RUN, |bytes| bytes.try_into().ok().map(u64::from_le_bytes))
@@ -269,7 +284,8 @@ impl NodeStore {
             .unwrap_or_default()
     }
 
-    /// Returns the peers as they were stored at the first call, which is when a release that checks the age of its state first starts.
+    /// Returns the peers as they were stored at the first call, which is when a release that checks
+    /// the age of its state first starts.
     pub fn peers_at_upgrade(&self) -> Vec<KnownPeer> {
         self.read(PEERS_AT_UPGRADE, |bytes| serde_json::from_slice(bytes).ok())
             .unwrap_or_else(|| {
@@ -291,7 +307,8 @@ impl NodeStore {
         )
     }
 
-    /// Removes the peers for which `gone` holds from the stored list of known peers, because they will not come back.
+    /// Removes the peers for which `gone` holds from the stored list of known peers, because they
+    /// will not come back.
     pub fn forget(&self, gone: impl Fn(&KnownPeer) -> bool) -> Result<(), StoreError> {
         let mut peers = self.peers();
         peers.retain(|peer| !gone(peer));
@@ -301,7 +318,8 @@ impl NodeStore {
         )
     }
 
-    /// Marks the stored peers for which `is_former` holds as no longer listed by the cluster, and writes the list to disk.
+    /// Marks the stored peers for which `is_former` holds as no longer listed by the cluster, and
+    /// writes the list to disk.
     pub fn mark_former(&self, is_former: impl Fn(&KnownPeer) -> bool) -> Result<(), StoreError> {
         let mut peers = self.peers();
         for peer in &mut peers {
@@ -364,7 +382,8 @@ impl NodeStore {
         self.write(JOINED, token.to_be_bytes().to_vec())
     }
 
-    /// Whether the node has begun to fetch the cluster's records for the first time, and may have stored only a part of them.
+    /// Whether the node has begun to fetch the cluster's records for the first time, and may have
+    /// stored only a part of them.
     pub fn awaits_records(&self) -> bool {
         self.read(AWAITS_RECORDS, |bytes| Some(bytes == [1]))
             .unwrap_or_default()
@@ -392,8 +411,8 @@ impl NodeStore {
         self.write(CONFIGURATION, configuration.to_vec())
     }
 
-    /// The key for hashes of quota keys on a node outside a cluster. It is stored so that the node finds its quotas
-    /// again.
+    /// The key for hashes of quota keys on a node outside a cluster. It is stored so that the node
+    /// finds its quotas again.
     pub fn quota_hash_seed(&self, fresh: impl FnOnce() -> [u8; 16]) -> [u8; 16] {
         self.read(SEED, |bytes| bytes.try_into().ok())
             .unwrap_or_else(|| {
@@ -404,7 +423,8 @@ impl NodeStore {
             })
     }
 
-    /// The pepper for API keys on a node outside a cluster. A cluster created on this node continues to use it.
+    /// The pepper for API keys on a node outside a cluster. A cluster created on this node
+    /// continues to use it.
     pub fn pepper(&self) -> Option<SecretKey> {
         self.read(PEPPER, |bytes| bytes.try_into().ok().map(SecretKey::new))
     }
@@ -413,7 +433,8 @@ impl NodeStore {
         self.write(PEPPER, pepper.bits().to_vec())
     }
 
-    /// Returns the stored quota usage in encoded form, with one entry for each part of the key space.
+    /// Returns the stored quota usage in encoded form, with one entry for each part of the key
+    /// space.
     pub fn quotas(&self) -> Vec<Vec<u8>> {
         let inner = self.inner();
         let parts = inner
@@ -436,7 +457,8 @@ impl NodeStore {
         self.store.is_some()
     }
 
-    /// Reads the file again, to take over changes by other processes, such as a key that an operator has added.
+    /// Reads the file again, to take over changes by other processes, such as a key that an
+    /// operator has added.
     pub fn reload(&self) -> Result<(), StoreError> {
         let Some(store) = &self.store else {
             return Err(self.trouble().unwrap_or(StoreError::NoStateDir));
@@ -454,7 +476,8 @@ impl NodeStore {
         Ok(())
     }
 
-    /// Writes the changes of the node's state that earlier writes failed to store. Succeeds if there is nothing to write.
+    /// Writes the changes of the node's state that earlier writes failed to store. Succeeds if
+    /// there is nothing to write.
     pub fn flush(&self) -> Result<(), StoreError> {
         self.store_unwritten()
     }
@@ -547,8 +570,8 @@ impl NodeStore {
     }
 }
 
-/// Returns a node's next generation, the number that identifies one run of the node. A number is never repeated if the clock is set back,
-/// and hardly ever after the loss of a disk.
+/// Returns a node's next generation, the number that identifies one run of the node. A number is
+/// never repeated if the clock is set back, and hardly ever after the loss of a disk.
 pub fn next_generation(stored: Option<u64>, wall: SystemTime) -> u64 {
     let now = unix_time(wall).as_millis();
     let now = u64::try_from(now).unwrap_or(u64::MAX);
@@ -557,7 +580,8 @@ pub fn next_generation(stored: Option<u64>, wall: SystemTime) -> u64 {
 
 const CHECKSUM: usize = 8;
 
-/// Encodes a record for the disk: the first bytes of a hash over its name and content, then the content.
+/// Encodes a record for the disk: the first bytes of a hash over its name and content, then the
+/// content.
 fn add_checksum(name: &str, content: &[u8]) -> Vec<u8> {
     [&hash(name, content)[..], content].concat()
 }

@@ -1,19 +1,23 @@
-//! Chooses how many bytes a node asks a peer for at a time, so that each reply takes about a second on any line.
+//! Chooses how many bytes a node asks a peer for at a time, so that each reply takes about a second
+//! on any line.
 //!
-//! Every request has a timeout of some seconds. With replies of a fixed size, a line that is too slow for one would never make progress.
+//! Every request has a timeout of some seconds. With replies of a fixed size, a line that is too
+//! slow for one would never make progress.
 
 use std::time::Duration;
 
 /// The smallest reply size that is asked for. It has room for the longest record.
 const REPLY_MIN: usize = proto::records::BYTES_MAX + 1_024;
 
-/// The largest reply, and the size that a peer with protocol 1 always uses. Records take several times the space in memory.
+/// The largest reply, and the size that a peer with protocol 1 always uses. Records take several
+/// times the space in memory.
 const REPLY_MAX: usize = 512 << 10;
 
 const REPLY_FIRST: usize = 32 << 10;
 const REPLY_TIME: Duration = Duration::from_secs(1);
 
-/// A short reply may have fitted into the buffers of a slow line, so the next one is at most this many times as long.
+/// A short reply may have fitted into the buffers of a slow line, so the next one is at most this
+/// many times as long.
 const GROWTH_MAX: usize = 4;
 
 #[derive(Clone, Copy, Debug)]

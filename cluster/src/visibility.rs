@@ -1,9 +1,11 @@
 //! The visibility matrix of a region: which member sees which, in a compact form.
 //!
-//! Each member publishes one row by gossip: the number of members that it sees alive, the XOR of their name hashes, and the members that it
-//! cannot see. A receiving node reconstructs the cells from the row and from the member names that it knows, and verifies them against the
-//! number and the hash. If the receiver knows one or two more members than the publisher, it can tell which they are. Otherwise it marks
-//! the cells as unsure. A row is published only when it changes, and stays below 2 KB whatever the size of the region.
+//! Each member publishes one row by gossip: the number of members that it sees alive, the XOR of
+//! their name hashes, and the members that it cannot see. A receiving node reconstructs the cells
+//! from the row and from the member names that it knows, and verifies them against the number and
+//! the hash. If the receiver knows one or two more members than the publisher, it can tell which
+//! they are. Otherwise it marks the cells as unsure. A row is published only when it changes, and
+//! stays below 2 KB whatever the size of the region.
 
 use crate::{
     member::{ClusterView, MemberLiveness},
@@ -15,14 +17,16 @@ use std::{
     sync::Arc,
 };
 
-/// The maximum number of member name hashes in one list of a `VisibilityRow`. If a list is truncated, readers cannot tell for every member
-/// whether it is seen.
+/// The maximum number of member name hashes in one list of a `VisibilityRow`. If a list is
+/// truncated, readers cannot tell for every member whether it is seen.
 const LISTED_MAX: usize = 160;
 
-/// The maximum length in bytes of an encoded `VisibilityRow`, a member's report of which members it sees.
+/// The maximum length in bytes of an encoded `VisibilityRow`, a member's report of which members it
+/// sees.
 pub const ROW_MAX: usize = 2_000;
 
-/// One member's compact report of which members of its region it sees: a row of the region's visibility matrix.
+/// One member's compact report of which members of its region it sees: a row of the region's
+/// visibility matrix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VisibilityRow {
     /// The number of members that the reporting member sees alive, itself included.
@@ -30,14 +34,15 @@ pub struct VisibilityRow {
     /// The XOR of the name hashes of all members that the reporting member sees alive.
     digest: u64,
     listed: ListedHashes,
-    /// The name hashes of the members that gossip shows as alive, but to which the reporting member has no peer link.
+    /// The name hashes of the members that gossip shows as alive, but to which the reporting member
+    /// has no peer link.
     unlinked: Vec<u32>,
     /// Whether a list of member name hashes was too long and has been truncated.
     cut: bool,
 }
 
-/// The members that a visibility report lists, by the hashes of their names: either those that the reporting member sees as gone or those
-/// that it sees alive, whichever list is shorter.
+/// The members that a visibility report lists, by the hashes of their names: either those that the
+/// reporting member sees as gone or those that it sees alive, whichever list is shorter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum ListedHashes {
     Gone(Vec<u32>),
@@ -49,27 +54,34 @@ enum ListedHashes {
 pub enum Visibility {
     /// The other member is alive, and there is a direct link to it.
     Linked,
-    /// Gossip shows the other member as alive, but the observing member has no direct peer link to it.
+    /// Gossip shows the other member as alive, but the observing member has no direct peer link to
+    /// it.
     AliveWithoutLink,
     /// The observing member knew the other member, but no longer receives its heartbeats.
     Gone,
-    /// The observing member has never heard of the other member, or has removed it from its member list.
+    /// The observing member has never heard of the other member, or has removed it from its member
+    /// list.
     Unknown,
-    /// It is unknown whether the observing member sees the other member: its compact gossiped report does not tell.
+    /// It is unknown whether the observing member sees the other member: its compact gossiped
+    /// report does not tell.
     Unsure,
 }
 
-/// Which member of a region sees which other, built from the report that each member publishes by gossip.
+/// Which member of a region sees which other, built from the report that each member publishes by
+/// gossip.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VisibilityMatrix {
-    /// The names of the region's members, sorted. They are the columns of the matrix of which member sees which.
+    /// The names of the region's members, sorted. They are the columns of the matrix of which
+    /// member sees which.
     pub names: Vec<Arc<str>>,
-    /// How each cluster member sees the members in `names`; `None` if it has not published that by gossip.
+    /// How each cluster member sees the members in `names`; `None` if it has not published that by
+    /// gossip.
     pub rows: BTreeMap<Arc<str>, Option<Vec<Visibility>>>,
 }
 
 impl VisibilityMatrix {
-    /// Builds the matrix of which member sees which in this node's own region, without members that have left.
+    /// Builds the matrix of which member sees which in this node's own region, without members that
+    /// have left.
     pub fn of(view: &ClusterView) -> Self {
         let members = || {
             view.of_region(&view.region)
@@ -83,7 +95,8 @@ impl VisibilityMatrix {
         Self { names, rows }
     }
 
-    /// Whether all cluster members that have published which members they see agree on which are alive.
+    /// Whether all cluster members that have published which members they see agree on which are
+    /// alive.
     pub fn agrees(&self) -> bool {
         let seen =
             |cell: &Visibility| matches!(cell, Visibility::Linked | Visibility::AliveWithoutLink);
@@ -100,8 +113,8 @@ impl VisibilityMatrix {
 }
 
 impl VisibilityRow {
-    /// Builds a node's report of which members it sees, from its view of the cluster. `linked` are the peers to which it has links, or
-    /// `None` if that is unknown.
+    /// Builds a node's report of which members it sees, from its view of the cluster. `linked` are
+    /// the peers to which it has links, or `None` if that is unknown.
     pub fn of(view: &ClusterView, linked: Option<&BTreeSet<Arc<str>>>) -> Self {
         let (mut alive, mut gone, mut unlinked) = (Vec::new(), Vec::new(), Vec::new());
         let mut digest = 0;
@@ -139,7 +152,8 @@ impl VisibilityRow {
         }
     }
 
-    /// Decodes how the member `whose`, which published this visibility report, sees each of `names`, the members that this node knows.
+    /// Decodes how the member `whose`, which published this visibility report, sees each of
+    /// `names`, the members that this node knows.
     pub fn cells(&self, whose: &str, names: &[Arc<str>]) -> Vec<Visibility> {
         let hashes: Vec<u64> = names.iter().map(|name| hash(name)).collect();
         let mut cells: Vec<Visibility> = hashes
@@ -202,7 +216,8 @@ impl VisibilityRow {
         }
     }
 
-    /// Encodes this report of which members a node sees, as it is gossiped: five words separated by spaces.
+    /// Encodes this report of which members a node sees, as it is gossiped: five words separated by
+    /// spaces.
     pub fn text(&self) -> String {
         let (kind, listed) = match &self.listed {
             ListedHashes::Gone(gone) => ('g', gone),
@@ -218,7 +233,8 @@ impl VisibilityRow {
         )
     }
 
-    /// Parses a member's gossiped report of which members it sees. Returns `None` if the string is not valid.
+    /// Parses a member's gossiped report of which members it sees. Returns `None` if the string is
+    /// not valid.
     pub fn read(text: &str) -> Option<Self> {
         if text.len() > ROW_MAX {
             return None;
@@ -252,7 +268,8 @@ fn truncate(list: &mut Vec<u32>) -> bool {
     long
 }
 
-/// Encodes a list of hashes as one word in base64. The colon in front keeps the word of an empty list from being empty.
+/// Encodes a list of hashes as one word in base64. The colon in front keeps the word of an empty
+/// list from being empty.
 fn list(hashes: &[u32]) -> String {
     let bytes: Vec<u8> = hashes.iter().flat_map(|hash| hash.to_le_bytes()).collect();
     format!(":{}", URL_SAFE_NO_PAD.encode(bytes))

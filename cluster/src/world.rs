@@ -1,7 +1,9 @@
-//! The `World` trait, through which a node accesses its environment: clock, random numbers, sockets, DNS, blocking work and disk.
+//! The `World` trait, through which a node accesses its environment: clock, random numbers,
+//! sockets, DNS, blocking work and disk.
 //!
-//! Code waits with `tokio::time`, whose clock a simulation controls, and reads the time with [`World::now`]. Nothing
-//! else in the workspace opens a socket or a file, reads a clock or draws a random number.
+//! Code waits with `tokio::time`, whose clock a simulation controls, and reads the time with
+//! [`World::now`]. Nothing else in the workspace opens a socket or a file, reads a clock or draws a
+//! random number.
 
 use crate::dns::{DnsNotFound, DnsQuery, DnsRecord, DnsRecordType, DnsResponse};
 use std::{
@@ -31,8 +33,8 @@ pub type BoxStream = Box<dyn Stream>;
 pub trait Listener: Send + Sync + 'static {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(BoxStream, SocketAddr)>>;
 
-    /// Refuses new connections from now on, where the system can do that. Connections that were already being
-    /// established are still accepted.
+    /// Refuses new connections from now on, where the system can do that. Connections that were
+    /// already being established are still accepted.
     fn stop_listening(&self) {}
 
     /// The bound address, with the actual port if port 0 was requested.
@@ -42,7 +44,8 @@ pub trait Listener: Send + Sync + 'static {
 /// A DNS lookup without a response fails after this time.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long to wait for the second address family once the first has answered: the "resolution delay" of RFC 8305.
+/// How long to wait for the second address family once the first has answered: the "resolution
+/// delay" of RFC 8305.
 const FAMILY_DELAY: Duration = Duration::from_millis(50);
 
 /// Queues of blocking work. Work of one queue runs in order; the queues do not wait for each other.
@@ -56,7 +59,8 @@ pub enum WorkQueue {
     Documents,
     /// The queue that writes and reads the files with usage statistics. It may hang with the disk.
     Usage,
-    /// The work queue that writes the access log. It may hang if the disk or the reader of standard output does.
+    /// The work queue that writes the access log. It may hang if the disk or the reader of standard
+    /// output does.
     AccessLog,
 }
 
@@ -64,13 +68,15 @@ pub trait World: Send + Sync + 'static {
     /// Returns the current time of the monotonic clock.
     fn now(&self) -> Instant;
 
-    /// Returns the wall clock time. It is for logs, certificates and tokens only, because it may jump forwards and backwards.
+    /// Returns the wall clock time. It is for logs, certificates and tokens only, because it may
+    /// jump forwards and backwards.
     fn wall_time(&self) -> SystemTime;
 
     /// A random number that callers cannot predict.
     fn random_u64(&self) -> u64;
 
-    /// Returns the three random numbers from which a request's request id, trace id and span id are made.
+    /// Returns the three random numbers from which a request's request id, trace id and span id are
+    /// made.
     fn random_triple(&self) -> [u64; 3] {
         [(); 3].map(|()| self.random_u64())
     }
@@ -84,19 +90,21 @@ pub trait World: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
     }
 
-    /// Queries these DNS servers in order, or the system's if the list is empty. Names that the machine knows itself,
-    /// such as `localhost` and those in its hosts file, are not sent to a server. Returns within [`LOOKUP_TIMEOUT`].
+    /// Queries these DNS servers in order, or the system's if the list is empty. Names that the
+    /// machine knows itself, such as `localhost` and those in its hosts file, are not sent to a
+    /// server. Returns within [`LOOKUP_TIMEOUT`].
     fn lookup<'a>(
         &'a self,
         servers: &'a [SocketAddr],
         query: &'a DnsQuery,
     ) -> BoxFuture<'a, DnsResponse>;
 
-    /// Runs blocking work outside the request threads: on a thread in production, inline in a simulation.
+    /// Runs blocking work outside the request threads: on a thread in production, inline in a
+    /// simulation.
     fn offload(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()>;
 
-    /// Runs blocking work in order, always on the same thread for each queue. A single thread reuses the memory that it has freed, whereas
-    /// several threads would each retain their own.
+    /// Runs blocking work in order, always on the same thread for each queue. A single thread
+    /// reuses the memory that it has freed, whereas several threads would each retain their own.
     fn offload_in_order(
         &self,
         _kind: WorkQueue,
@@ -105,12 +113,13 @@ pub trait World: Send + Sync + 'static {
         self.offload(work)
     }
 
-    /// Calls `look` repeatedly on a dedicated thread. Each call returns the delay until the next, or `None` to stop. The callback is meant
-    /// for monitoring the process's memory, and may use the disk. It is never called if the node has no process of its own, as in a
-    /// simulation.
+    /// Calls `look` repeatedly on a dedicated thread. Each call returns the delay until the next,
+    /// or `None` to stop. The callback is meant for monitoring the process's memory, and may use
+    /// the disk. It is never called if the node has no process of its own, as in a simulation.
     fn repeat_on_thread(&self, _look: Box<dyn FnMut() -> Option<Duration> + Send>) {}
 
-    /// Returns the node's access to files. Once the node serves requests, calls that block belong inside [`World::offload`].
+    /// Returns the node's access to files. Once the node serves requests, calls that block belong
+    /// inside [`World::offload`].
     fn disk(&self) -> Arc<dyn Disk>;
 }
 
@@ -126,28 +135,33 @@ pub trait Disk: Send + Sync + 'static {
 
     fn append(&self, path: &Path, content: &[u8]) -> io::Result<()>;
 
-    /// Opens a file for reading and writing at any offset, with an exclusive lock until it is dropped. Creates the file and its directory
-    /// if they are missing, readable by the node's own user only. Returns `WouldBlock` if another process keeps the lock for more than a
-    /// moment. A file without write permission is opened too, and writes to it fail.
+    /// Opens a file for reading and writing at any offset, with an exclusive lock until it is
+    /// dropped. Creates the file and its directory if they are missing, readable by the node's own
+    /// user only. Returns `WouldBlock` if another process keeps the lock for more than a moment. A
+    /// file without write permission is opened too, and writes to it fail.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Opens a regular file for reading, without a lock. `path` is a [real one](Disk::real_path). Returns `IsADirectory` for a directory,
-    /// and `NotFound` for anything else that is no such file, or if a link has appeared in the path meanwhile.
+    /// Opens a regular file for reading, without a lock. `path` is a [real one](Disk::real_path).
+    /// Returns `IsADirectory` for a directory, and `NotFound` for anything else that is no such
+    /// file, or if a link has appeared in the path meanwhile.
     fn open_to_serve(&self, _path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
         Err(io::ErrorKind::NotFound.into())
     }
 
-    /// Opens a [local](DiskFile::local) file by a path without links, if the kernel has all that it needs for that in memory.
+    /// Opens a [local](DiskFile::local) file by a path without links, if the kernel has all that it
+    /// needs for that in memory.
     fn open_cached(&self, _path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    /// Resolves the links in the path of an existing file from the kernel's memory. Of its errors, only `NotFound` is about the file.
+    /// Resolves the links in the path of an existing file from the kernel's memory. Of its errors,
+    /// only `NotFound` is about the file.
     fn cached_real_path(&self, _path: &Path) -> io::Result<PathBuf> {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    /// Creates a file without a name, for reading and writing. Its space is freed when it is dropped or the process ends.
+    /// Creates a file without a name, for reading and writing. Its space is freed when it is
+    /// dropped or the process ends.
     fn create_unnamed(&self, _directory: &Path) -> io::Result<Box<dyn DiskFile>> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -160,8 +174,9 @@ pub trait Disk: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Returns the absolute path with symbolic links resolved, whether or not the file exists. If an implementation does not support this,
-    /// configuration documents cannot refer to any file on the node.
+    /// Returns the absolute path with symbolic links resolved, whether or not the file exists. If
+    /// an implementation does not support this, configuration documents cannot refer to any file on
+    /// the node.
     fn real_path(&self, _path: &Path) -> io::Result<PathBuf> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -169,7 +184,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns a value that changes whenever the file does, without reading the file.
     fn stamp(&self, path: &Path) -> io::Result<FileStamp>;
 
-    /// Whether it is certain that there is no such file. One in a directory that may not be read is not absent.
+    /// Whether it is certain that there is no such file. One in a directory that may not be read is
+    /// not absent.
     fn is_absent(&self, path: &Path) -> bool {
         self.stamp(path).is_err_and(|error| {
             matches!(
@@ -179,8 +195,8 @@ pub trait Disk: Send + Sync + 'static {
         })
     }
 
-    /// From now on, what root creates below this directory belongs to the directory's owner, so that a node can read what was written
-    /// under `sudo`.
+    /// From now on, what root creates below this directory belongs to the directory's owner, so
+    /// that a node can read what was written under `sudo`.
     fn keep_owner_of(&self, _directory: &Path) {}
 }
 
@@ -188,7 +204,8 @@ pub trait Disk: Send + Sync + 'static {
 pub trait DiskFile: Send + Sync + 'static {
     fn length(&self) -> io::Result<u64>;
 
-    /// The descriptor of a file that is opened to be served, if its file system reads cached pages without asking a server. Never blocks.
+    /// The descriptor of a file that is opened to be served, if its file system reads cached pages
+    /// without asking a server. Never blocks.
     fn local(&self) -> Option<BorrowedFd<'_>> {
         None
     }
@@ -196,7 +213,8 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Truncates the file, or extends it with zeros.
     fn resize(&self, length: u64) -> io::Result<()>;
 
-    /// Fills `into` with the bytes of the file from `offset` on. Fails with `UnexpectedEof` if the file ends before that.
+    /// Fills `into` with the bytes of the file from `offset` on. Fails with `UnexpectedEof` if the
+    /// file ends before that.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
 
     fn write_at(&self, offset: u64, content: &[u8]) -> io::Result<()>;
@@ -207,15 +225,16 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Releases the lock until [`DiskFile::lock`], so that other processes can open the file.
     fn unlock(&self) -> io::Result<()>;
 
-    /// Takes the lock again, as [`Disk::open`] does. Returns `false` if the file has been replaced or deleted
-    /// meanwhile.
+    /// Takes the lock again, as [`Disk::open`] does. Returns `false` if the file has been replaced
+    /// or deleted meanwhile.
     fn lock(&self) -> io::Result<bool>;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileStamp {
     pub modified: Duration,
-    /// When the content or the attributes last changed. Unlike `modified`, a program that copies the file cannot set it.
+    /// When the content or the attributes last changed. Unlike `modified`, a program that copies
+    /// the file cannot set it.
     pub changed: Duration,
     pub length: u64,
     /// Distinguishes a replaced file from an edited one; 0 if the system provides nothing for that.
@@ -234,7 +253,8 @@ pub fn replace_in_directory(disk: &dyn Disk, path: &Path, content: &[u8]) -> io:
     }
 }
 
-/// Turns a "not found" error into an empty value, and returns any other error unchanged. For use with `or_else`.
+/// Turns a "not found" error into an empty value, and returns any other error unchanged. For use
+/// with `or_else`.
 pub fn unless_missing<T: Default>(error: io::Error) -> io::Result<T> {
     if error.kind() == io::ErrorKind::NotFound {
         Ok(T::default())
@@ -275,7 +295,8 @@ async fn run_and_return<'a, T: Send + 'static>(
         .expect("offload runs its work before it returns")
 }
 
-/// Resolves a host to the addresses to try, IPv4 first. A host that is an IP address is returned as it is.
+/// Resolves a host to the addresses to try, IPv4 first. A host that is an IP address is returned as
+/// it is.
 pub async fn resolve(
     world: &dyn World,
     servers: &[SocketAddr],
@@ -383,7 +404,8 @@ pub async fn resolve_srv(
 /// The maximum number of SRV targets that are looked up.
 const SRV_MAX: usize = 64;
 
-/// Waits for the DNS response for the other address family: without limit if the first has no addresses, else for [`FAMILY_DELAY`].
+/// Waits for the DNS response for the other address family: without limit if the first has no
+/// addresses, else for [`FAMILY_DELAY`].
 async fn with_other_family(
     first: DnsResponse,
     other: impl Future<Output = DnsResponse>,

@@ -1,10 +1,11 @@
-//! Decides which of a node's resources a configuration document may refer to: files, environment variables, Key Vault secrets, identities
-//! and addresses.
+//! Decides which of a node's resources a configuration document may refer to: files, environment
+//! variables, Key Vault secrets, identities and addresses.
 //!
-//! Permission to apply a document must not imply permission to read the node's files, so a document gets only what `[config] allow` lists,
-//! and never the node's own secrets. `file/permission.rs` runs this check for every key of a document. The node also runs it for resources
-//! that no key names: the imports of `.proto` files (`live/grpc_methods.rs`), and the addresses that host names resolve to
-//! (`world/address_guard.rs`).
+//! Permission to apply a document must not imply permission to read the node's files, so a document
+//! gets only what `[config] allow` lists, and never the node's own secrets. `file/permission.rs`
+//! runs this check for every key of a document. The node also runs it for resources that no key
+//! names: the imports of `.proto` files (`live/grpc_methods.rs`), and the addresses that host names
+//! resolve to (`world/address_guard.rs`).
 
 mod addresses;
 mod paths;
@@ -21,7 +22,8 @@ use std::{
     sync::Arc,
 };
 
-/// Where a node keeps the admin token that it has generated: an environment variable that names a directory, and the path below that.
+/// Where a node keeps the admin token that it has generated: an environment variable that names a
+/// directory, and the path below that.
 pub const TOKEN_DIRECTORIES: [(&str, &str); 3] = [
     ("XDG_RUNTIME_DIR", "shoal"),
     ("HOME", ".local/state/shoal"),
@@ -34,13 +36,16 @@ pub const STATE_DIR_VARIABLE: &str = "SHOAL_STATE_DIR";
 /// The environment variables from which shoal's commands take a secret.
 const SECRET_VARIABLES: [&str; 3] = ["SHOAL_TOKEN", "SHOAL_JOIN_TOKEN", "SHOAL_BACKUP_PASSPHRASE"];
 
-/// The directory that exposes the environment and the memory of the node's process. No document may name it.
+/// The directory that exposes the environment and the memory of the node's process. No document may
+/// name it.
 const PROCESS_DIRECTORY: &str = "/proc";
 
-/// Resolves the symbolic links of a path, as [`ConfigSource::real_path`](crate::ConfigSource::real_path) does.
+/// Resolves the symbolic links of a path, as
+/// [`ConfigSource::real_path`](crate::ConfigSource::real_path) does.
 pub type RealPath<'a> = &'a dyn Fn(&Path) -> io::Result<PathBuf>;
 
-/// Which of a node's files, variables, secrets and addresses configuration documents may name. The default allows nothing.
+/// Which of a node's files, variables, secrets and addresses configuration documents may name. The
+/// default allows nothing.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Allowances {
     pub(crate) granted: Vec<Allowance>,
@@ -64,11 +69,13 @@ pub(crate) struct Allowance {
     pub(crate) files: Vec<PathBuf>,
     /// Name patterns of the environment variables that the documents may read.
     pub(crate) env: Vec<Arc<str>>,
-    /// Patterns of the Key Vault secrets that the documents may name, as addresses without a version.
+    /// Patterns of the Key Vault secrets that the documents may name, as addresses without a
+    /// version.
     pub(crate) key_vault: Vec<Arc<str>>,
     pub(crate) identities: Vec<NodeIdentity>,
     pub(crate) addresses: Vec<AllowedAddress>,
-    /// Name patterns of the auth providers that Kubernetes objects may refer to. The next two fields are the same for limits and hosts.
+    /// Name patterns of the auth providers that Kubernetes objects may refer to. The next two
+    /// fields are the same for limits and hosts.
     pub(crate) providers: Vec<Arc<str>>,
     pub(crate) limits: Vec<Arc<str>>,
     pub(crate) hosts: Vec<Arc<str>>,
@@ -81,7 +88,8 @@ pub enum SharedKind {
     Host,
 }
 
-/// An identity that the node has: in Azure, in Kubernetes, or as the authority over the cluster's clients.
+/// An identity that the node has: in Azure, in Kubernetes, or as the authority over the cluster's
+/// clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NodeIdentity {
     Azure,
@@ -101,8 +109,8 @@ pub(crate) enum NodeResource {
     Address(Arc<str>, u16),
 }
 
-/// Why a configuration document may not refer to a resource of the node, and what to do about it. It never depends on whether a file or a
-/// variable exists.
+/// Why a configuration document may not refer to a resource of the node, and what to do about it.
+/// It never depends on whether a file or a variable exists.
 #[derive(Debug)]
 pub struct NotAllowed {
     /// Whether the refusal is final: no entry of `[config] allow` could lift it.
@@ -141,8 +149,8 @@ impl Allowances {
         }
     }
 
-    /// Checks that a document may name a file or a directory, by its real path. Symbolic links are resolved again each time, because
-    /// Kubernetes replaces those of a secret.
+    /// Checks that a document may name a file or a directory, by its real path. Symbolic links are
+    /// resolved again each time, because Kubernetes replaces those of a secret.
     pub fn check_path(
         &self,
         document: &str,
@@ -159,7 +167,8 @@ impl Allowances {
             )
         };
         let private = || self.private_paths();
-        // Advice to allow a private path would lead only to the next refusal. The document's path counts as written, not by its links.
+        // Advice to allow a private path would lead only to the next refusal. The document's path
+        // counts as written, not by its links.
         let is_named_private = || {
             let Ok(here) = real_path(Path::new(".")) else {
                 return false;
@@ -178,7 +187,8 @@ impl Allowances {
         };
         let real = real_path(path).map_err(|_| missing())?;
         let is_within = |outer: &Path| real_path(outer).map(|outer| real.starts_with(outer));
-        // Outside the allowed folders all refusals are alike, so that they do not show where links lead.
+        // Outside the allowed folders all refusals are alike, so that they do not show where links
+        // lead.
         if !self
             .of(document)
             .flat_map(|allowance| &allowance.files)
@@ -301,8 +311,9 @@ impl Allowances {
         ))
     }
 
-    /// Restricts the entries of `[config] allow` to their document patterns that begin with `k8s/`, for checking Kubernetes objects. An
-    /// entry for all documents was not written with tenants in mind.
+    /// Restricts the entries of `[config] allow` to their document patterns that begin with `k8s/`,
+    /// for checking Kubernetes objects. An entry for all documents was not written with tenants in
+    /// mind.
     pub(crate) fn for_objects(mut self) -> Self {
         for allowance in &mut self.granted {
             allowance
@@ -313,7 +324,8 @@ impl Allowances {
         self
     }
 
-    /// Checks that a Kubernetes object may name a provider, a limit or a host that is not of its namespace.
+    /// Checks that a Kubernetes object may name a provider, a limit or a host that is not of its
+    /// namespace.
     pub fn check_shared(
         &self,
         document: &str,
@@ -372,7 +384,8 @@ fn never(name: &str, kind: &str) -> NotAllowed {
 }
 
 impl Allowance {
-    /// Extends this entry of `[config] allow` so that it also allows exactly this resource of the node.
+    /// Extends this entry of `[config] allow` so that it also allows exactly this resource of the
+    /// node.
     pub(crate) fn add(&mut self, resource: NodeResource) {
         match resource {
             NodeResource::Path(path) => self.files.push(path),

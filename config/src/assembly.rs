@@ -1,6 +1,8 @@
-//! Builds a configuration from its sources: the node's local file, and the configuration documents stored in the cluster.
+//! Builds a configuration from its sources: the node's local file, and the configuration documents
+//! stored in the cluster.
 //!
-//! Every configuration is built here. The local file is read and checked first, because it says where the cluster-wide sections come from.
+//! Every configuration is built here. The local file is read and checked first, because it says
+//! where the cluster-wide sections come from.
 
 mod amendment;
 mod cache;
@@ -35,12 +37,12 @@ use std::{
     sync::Arc,
 };
 
-/// The maximum number of times that documents are assembled again to find those that a node cannot serve. The first attempt finds most
-/// errors.
+/// The maximum number of times that documents are assembled again to find those that a node cannot
+/// serve. The first attempt finds most errors.
 const ROUNDS_MAX: usize = 16;
 
-/// Builds gateway configurations from configuration documents, and caches the checked documents for the next build. The results do not
-/// depend on the cache.
+/// Builds gateway configurations from configuration documents, and caches the checked documents for
+/// the next build. The results do not depend on the cache.
 #[derive(Default)]
 pub struct Assembler {
     for_node: DocumentCache,
@@ -50,8 +52,9 @@ pub struct Assembler {
 }
 
 impl Assembler {
-    /// Builds a node's configuration from its local file at `own` and these documents, which are sorted by name. If the local file has
-    /// `source = "file"`, its cluster-wide sections, such as routes, are left out.
+    /// Builds a node's configuration from its local file at `own` and these documents, which are
+    /// sorted by name. If the local file has `source = "file"`, its cluster-wide sections, such as
+    /// routes, are left out.
     pub fn assemble(
         &mut self,
         own: &Path,
@@ -74,8 +77,9 @@ impl Assembler {
         .0
     }
 
-    /// Builds a configuration as [`Assembler::assemble`] does, but a document with an error falls back to its served version or answers
-    /// 503, so that the others are still served: see [`GatewayConfig::held`].
+    /// Builds a configuration as [`Assembler::assemble`] does, but a document with an error falls
+    /// back to its served version or answers 503, so that the others are still served: see
+    /// [`GatewayConfig::held`].
     pub fn assemble_each_alone(
         &mut self,
         own: &Path,
@@ -113,7 +117,8 @@ impl Assembler {
                 return loaded;
             }
             if failed.len() == ROUNDS_MAX || !held.lower_causes(&loaded.problems, fallbacks) {
-                // An operator is told of the document that is being changed, and otherwise of the first cause.
+                // An operator is told of the document that is being changed, and otherwise of the
+                // first cause.
                 return if fallbacks.changed.is_empty() {
                     failed.into_iter().next().unwrap_or(loaded)
                 } else {
@@ -124,12 +129,14 @@ impl Assembler {
         }
     }
 
-    /// Checks documents with the same result on every node: nothing of a node's own file, its files or its variables is looked at.
+    /// Checks documents with the same result on every node: nothing of a node's own file, its files
+    /// or its variables is looked at.
     pub fn check_documents(&mut self, documents: &[Document]) -> LoadResult {
         self.check_change(documents, &[])
     }
 
-    /// Checks documents as `check_documents` does, and reports a clash between two documents at the one in `changed`, which is sorted.
+    /// Checks documents as `check_documents` does, and reports a clash between two documents at the
+    /// one in `changed`, which is sorted.
     pub fn check_change(&mut self, documents: &[Document], changed: &[Arc<str>]) -> LoadResult {
         let sources = Sources {
             documents: Some(documents),
@@ -144,8 +151,8 @@ impl Assembler {
         .0
     }
 
-    /// Whether the routes of one of the `changed` documents take values from the node, such as from its environment variables. A diff or an
-    /// impact report could reveal those.
+    /// Whether the routes of one of the `changed` documents take values from the node, such as from
+    /// its environment variables. A diff or an impact report could reveal those.
     pub fn routes_take_node_values(
         &mut self,
         documents: &[Document],
@@ -165,8 +172,9 @@ impl Assembler {
         .any(|document| is_among(changed, document))
     }
 
-    /// Compares the served configuration with the `current` documents, to find the routes that an `outdated` document protects less than
-    /// its current version does. `current` is `None` if the node cannot read them. No file of the node is read.
+    /// Compares the served configuration with the `current` documents, to find the routes that an
+    /// `outdated` document protects less than its current version does. `current` is `None` if the
+    /// node cannot read them. No file of the node is read.
     pub fn newer_protection(
         &mut self,
         served: &GatewayConfig,
@@ -206,7 +214,8 @@ pub fn load(path: &Path, source: &dyn ConfigSource) -> LoadResult {
     .0
 }
 
-/// Loads a string as if it were the content of the file `name`. Relative paths start at the directory of that file.
+/// Loads a string as if it were the content of the file `name`. Relative paths start at the
+/// directory of that file.
 pub fn load_text(name: &Path, text: &str, source: &dyn ConfigSource) -> LoadResult {
     assemble(
         Sources::of(OwnFile::Text(name, text)),
@@ -221,12 +230,13 @@ struct Sources<'a> {
     own: OwnFile<'a>,
     /// The documents to assemble, sorted by name; `None` if only the node's own file is loaded.
     documents: Option<&'a [Document]>,
-    /// Whether `documents` has only the changed configuration documents and those that have to be checked with them, for an incremental
-    /// update of the last configuration.
+    /// Whether `documents` has only the changed configuration documents and those that have to be
+    /// checked with them, for an incremental update of the last configuration.
     are_only_some: bool,
     /// The documents that are being changed, sorted by name.
     changed: &'a [Arc<str>],
-    /// The documents that cannot be served in their current version, and the configuration that the node serves now.
+    /// The documents that cannot be served in their current version, and the configuration that the
+    /// node serves now.
     held: Option<(&'a HeldDocuments, &'a GatewayConfig)>,
 }
 
@@ -248,8 +258,8 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Where each configuration document reads files and environment variables: from the node, or, if it has fallen back to its served version,
-/// from what that version read before.
+/// Where each configuration document reads files and environment variables: from the node, or, if
+/// it has fallen back to its served version, from what that version read before.
 struct DocumentSources<'s> {
     live: RecordingSource<'s>,
     kept: BTreeMap<Arc<str>, RecordingSource<'s>>,
@@ -296,8 +306,8 @@ impl<'a> OwnFile<'a> {
     }
 }
 
-/// The configuration documents that take [values from the node](ConfigReader::node_values), such as environment variables, each with
-/// whether one of these values is missing.
+/// The configuration documents that take [values from the node](ConfigReader::node_values), such as
+/// environment variables, each with whether one of these values is missing.
 type NodeValues = BTreeMap<Arc<str>, bool>;
 
 /// The result of reading and checking the node's file and the documents.
@@ -306,11 +316,13 @@ struct Outcome {
     with_node_values: NodeValues,
     /// The names, such as those of services, that are referred to but defined nowhere.
     unresolved: Vec<Arc<str>>,
-    /// Whether any conflict between two documents was moved to its second location, so that it is reported in the document being changed.
+    /// Whether any conflict between two documents was moved to its second location, so that it is
+    /// reported in the document being changed.
     has_moved_problems: bool,
 }
 
-/// Builds a configuration: incrementally from the last result if that is possible, and otherwise by checking all documents.
+/// Builds a configuration: incrementally from the last result if that is possible, and otherwise by
+/// checking all documents.
 fn assemble(
     sources: Sources<'_>,
     source: &dyn ConfigSource,
@@ -337,8 +349,8 @@ fn assemble(
     (outcome.loaded, outcome.with_node_values)
 }
 
-/// Reads and checks all sources. A panic becomes a problem. The result has the files that were read until then, so that a correction in any
-/// of them is noticed.
+/// Reads and checks all sources. A panic becomes a problem. The result has the files that were read
+/// until then, so that a correction in any of them is noticed.
 fn read_and_check(
     sources: Sources<'_>,
     source: &dyn ConfigSource,
@@ -456,8 +468,9 @@ fn build(
     })
 }
 
-/// Returns the files, variables and other resources that the node's local file refers to when all its sections are used, routes included. A
-/// proposed configuration document with the same content may refer to them, too.
+/// Returns the files, variables and other resources that the node's local file refers to when all
+/// its sections are used, routes included. A proposed configuration document with the same content
+/// may refer to them, too.
 fn named_by_own_file(sources: Sources<'_>, source: &DocumentSources<'_>) -> Vec<OwnResource> {
     let mut r = ConfigReader::new(&source.live);
     build(
@@ -469,7 +482,8 @@ fn named_by_own_file(sources: Sources<'_>, source: &DocumentSources<'_>) -> Vec<
     r.permissions.own
 }
 
-/// Returns an empty stand-in for the node's own file, with which documents are checked for any node of a cluster.
+/// Returns an empty stand-in for the node's own file, with which documents are checked for any node
+/// of a cluster.
 fn no_own_file(r: &mut ConfigReader<'_>) -> LoadedFiles {
     r.is_for_any_node = true;
     let file = r.texts.add(Path::new(""), "".into());
@@ -566,8 +580,9 @@ fn build_from_documents(
     })
 }
 
-/// Drops the errors and warnings of closed configuration documents, those that cannot be served in any version. Returns a copy of `held`
-/// that also lists the routes which answer 503 because of them.
+/// Drops the errors and warnings of closed configuration documents, those that cannot be served in
+/// any version. Returns a copy of `held` that also lists the routes which answer 503 because of
+/// them.
 fn finish_closing(
     held: &HeldDocuments,
     served: &GatewayConfig,
@@ -593,7 +608,8 @@ fn finish_closing(
     }
 }
 
-/// Reads a document and checks its definitions. Its routes are checked when those of all documents are known.
+/// Reads a document and checks its definitions. Its routes are checked when those of all documents
+/// are known.
 fn check_document(
     document: &Document,
     source: &RecordingSource<'_>,
@@ -646,7 +662,8 @@ pub struct LoadResult {
     pub gateway: Option<GatewayConfig>,
     /// The errors and warnings, sorted by file and position.
     pub problems: Vec<ConfigProblem>,
-    /// Every file that was read or named, even if it could not be read. Changes to them can change the result.
+    /// Every file that was read or named, even if it could not be read. Changes to them can change
+    /// the result.
     pub files: Vec<PathBuf>,
     /// The directories that were searched for configuration files because an include has a `*`.
     pub directories: Vec<PathBuf>,

@@ -1,6 +1,8 @@
-//! Compiles the files that are used to validate and generate HTTP bodies: JSON Schemas, OpenAPI documents and templates.
+//! Compiles the files that are used to validate and generate HTTP bodies: JSON Schemas, OpenAPI
+//! documents and templates.
 //!
-//! This happens while the configuration is read, so that `check` finds their mistakes and a reload notices their changes.
+//! This happens while the configuration is read, so that `check` finds their mistakes and a reload
+//! notices their changes.
 
 mod formats;
 pub mod json_files;
@@ -25,18 +27,20 @@ use std::{
     sync::Arc,
 };
 
-/// The schemas and OpenAPI documents that were compiled while a configuration is read, by the hash of their content. Many routes may name
-/// the same file.
+/// The schemas and OpenAPI documents that were compiled while a configuration is read, by the hash
+/// of their content. Many routes may name the same file.
 #[derive(Default)]
 pub(crate) struct CompiledFiles {
     pub(crate) parsed: HashMap<u64, Arc<json_files::ParsedFile>>,
     pub(crate) schemas: HashMap<u64, Arc<BodySchema>>,
     pub(crate) documents: HashMap<u64, Arc<ApiDocument>>,
-    /// The contents of the files by path, for [`GatewayConfig::body_files`](crate::GatewayConfig::body_files).
+    /// The contents of the files by path, for
+    /// [`GatewayConfig::body_files`](crate::GatewayConfig::body_files).
     pub(crate) texts: BTreeMap<PathBuf, Arc<str>>,
 }
 
-/// Combines the hash of schema or OpenAPI files with the settings by which they are compiled. Default settings leave the hash unchanged.
+/// Combines the hash of schema or OpenAPI files with the settings by which they are compiled.
+/// Default settings leave the hash unchanged.
 pub(crate) fn hash_with<T: Default + PartialEq + serde::Serialize>(
     files: u64,
     settings: &T,

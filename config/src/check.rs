@@ -1,7 +1,8 @@
-//! Builds the configuration from the tables that were read: resolves names and reports contradictions.
+//! Builds the configuration from the tables that were read: resolves names and reports
+//! contradictions.
 //!
-//! A part with errors still counts as defined, so that routes that name it are not reported too. Functions here return `None` after
-//! reporting a problem, and go on with the rest.
+//! A part with errors still counts as defined, so that routes that name it are not reported too.
+//! Functions here return `None` after reporting a problem, and go on with the rest.
 
 mod access_log;
 mod acme;
@@ -78,10 +79,11 @@ use definitions::{ConfigDefinitions, Definitions};
 use node_sections::Operators;
 use std::{collections::HashMap, sync::Arc};
 
-/// Builds the configuration from the node's own sections and the routes and definitions (`parts`) of all files and documents. The result
-/// may be used only if no error was reported.
+/// Builds the configuration from the node's own sections and the routes and definitions (`parts`)
+/// of all files and documents. The result may be used only if no error was reported.
 ///
-/// A new check that spans several parts needs its dependency in [`Link`], or incremental updates will skip it.
+/// A new check that spans several parts needs its dependency in [`Link`], or incremental updates
+/// will skip it.
 pub(crate) fn build_gateway(
     own: NodeSections,
     parts: &mut [&mut Part],
@@ -334,7 +336,8 @@ pub(crate) fn build_gateway(
     })
 }
 
-/// Returns a configuration section that only one file may have, or an empty one with all defaults if no file has it. Reports duplicates.
+/// Returns a configuration section that only one file may have, or an empty one with all defaults
+/// if no file has it. Reports duplicates.
 fn single<T: ConfigValue>(
     tables: Vec<Spanned<T>>,
     name: &str,
@@ -347,7 +350,8 @@ fn single<T: ConfigValue>(
     })
 }
 
-/// Returns the first occurrence of a configuration section that only one file may have, such as `[defaults]`. Reports the others as errors.
+/// Returns the first occurrence of a configuration section that only one file may have, such as
+/// `[defaults]`. Reports the others as errors.
 fn first<T>(
     mut tables: Vec<Spanned<T>>,
     name: &str,

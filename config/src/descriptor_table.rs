@@ -1,7 +1,8 @@
 //! Finds the limit for an Envoy rate limit descriptor, as envoyproxy/ratelimit does.
 //!
-//! Entries are matched in order. An exact value wins over a pattern with `*`, which wins over an entry that accepts any value. The search
-//! never backtracks, and a limit applies only if it has all of the descriptor's entries.
+//! Entries are matched in order. An exact value wins over a pattern with `*`, which wins over an
+//! entry that accepts any value. The search never backtracks, and a limit applies only if it has
+//! all of the descriptor's entries.
 
 use crate::{DescriptorEntry, EnvoyRate, Limit};
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
@@ -9,7 +10,8 @@ use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 /// The maximum number of entries in a limit's descriptor.
 pub const ENTRIES_MAX: usize = 64;
 
-/// Maps Envoy descriptors to limits. A limit is identified by its index in the list that the table was built from.
+/// Maps Envoy descriptors to limits. A limit is identified by its index in the list that the table
+/// was built from.
 #[derive(Default, Debug)]
 pub struct DescriptorTable {
     domains: ByText<Level>,
@@ -17,11 +19,12 @@ pub struct DescriptorTable {
 
 type ByText<T> = HashMap<Box<[u8]>, T>;
 
-/// A node of the tree of Envoy rate limit descriptors. It stands for a sequence of descriptor entries, and holds the limits for exactly
-/// that sequence and the entries that may follow it.
+/// A node of the tree of Envoy rate limit descriptors. It stands for a sequence of descriptor
+/// entries, and holds the limits for exactly that sequence and the entries that may follow it.
 #[derive(Default, Debug)]
 struct Level {
-    /// The limits whose Envoy rate limit descriptor ends at this tree node, by the rate override that each stands for.
+    /// The limits whose Envoy rate limit descriptor ends at this tree node, by the rate override
+    /// that each stands for.
     limits: HashMap<Option<EnvoyRate>, usize>,
     keys: ByText<Values>,
 }
@@ -29,7 +32,8 @@ struct Level {
 #[derive(Default, Debug)]
 struct Values {
     exact: ByText<Level>,
-    /// The Envoy descriptor values that have wildcards, each with its subtree, in the order in which they are tried.
+    /// The Envoy descriptor values that have wildcards, each with its subtree, in the order in
+    /// which they are tried.
     patterns: Vec<(Arc<str>, Level)>,
     any: Option<Level>,
 }
@@ -43,7 +47,8 @@ impl DescriptorTable {
         table
     }
 
-    /// Adds a limit under its descriptor. Returns the index of the limit that had the same descriptor before.
+    /// Adds a limit under its descriptor. Returns the index of the limit that had the same
+    /// descriptor before.
     pub(crate) fn insert(&mut self, position: usize, limit: &Limit) -> Option<usize> {
         let envoy = limit.envoy.as_ref()?;
         let domain = self
@@ -58,8 +63,9 @@ impl DescriptorTable {
             .insert(envoy.by_override.then(|| EnvoyRate::of(limit)), position)
     }
 
-    /// Returns the index of the limit for an Envoy rate limit descriptor, whose `entries` are keys and values. `wanted` is the descriptor's
-    /// rate override. It is ignored if no limit is defined for that override.
+    /// Returns the index of the limit for an Envoy rate limit descriptor, whose `entries` are keys
+    /// and values. `wanted` is the descriptor's rate override. It is ignored if no limit is defined
+    /// for that override.
     pub fn find<'a>(
         &self,
         domain: &[u8],
@@ -117,8 +123,8 @@ impl Values {
     }
 }
 
-/// Returns the sort key of a wildcard pattern. The one with most fixed characters comes first, so the order of files and documents does not
-/// matter.
+/// Returns the sort key of a wildcard pattern. The one with most fixed characters comes first, so
+/// the order of files and documents does not matter.
 pub fn pattern_rank(pattern: &str) -> (Reverse<usize>, &str) {
     (
         Reverse(pattern.bytes().filter(|byte| *byte != b'*').count()),

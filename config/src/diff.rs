@@ -1,4 +1,5 @@
-//! Compares two configurations part by part. A part that only moved within its file counts as unchanged.
+//! Compares two configurations part by part. A part that only moved within its file counts as
+//! unchanged.
 //!
 //! It also decides which changes need a restart.
 
@@ -27,7 +28,8 @@ pub struct ConfigDiff {
     pub listeners: ResourceChanges,
     pub services: ResourceChanges,
     pub routes: ResourceChanges,
-    /// The changes to the limits defined in `[limit.NAME]`. A limit that is written inline counts as part of its route.
+    /// The changes to the limits defined in `[limit.NAME]`. A limit that is written inline counts
+    /// as part of its route.
     pub limits: ResourceChanges,
     /// Authentication providers.
     pub auth: ResourceChanges,
@@ -53,27 +55,30 @@ pub struct ConfigDiff {
     pub kubernetes: bool,
     /// Whether the settings of the cluster's own tokens have changed.
     pub tokens: bool,
-    /// The routes that required credentials, allowed only some networks or had conditions before the change, and now admit every caller.
+    /// The routes that required credentials, allowed only some networks or had conditions before
+    /// the change, and now admit every caller.
     pub opened: Vec<Arc<str>>,
-    /// The routes whose access checks become weaker without admitting every caller, each with the keys of those checks. Set only for a
-    /// proposed configuration.
+    /// The routes whose access checks become weaker without admitting every caller, each with the
+    /// keys of those checks. Set only for a proposed configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub weakened: Vec<Arc<str>>,
-    /// The changed settings that take effect only when the node restarts, by their names in the configuration file.
+    /// The changed settings that take effect only when the node restarts, by their names in the
+    /// configuration file.
     pub later: Vec<&'static str>,
-    /// If some changed settings could not be applied and keep their old value, the message that says why.
+    /// If some changed settings could not be applied and keep their old value, the message that
+    /// says why.
     pub kept: Option<String>,
     /// The old settings of the queues that the change removes or gives another type.
     #[serde(skip)]
     pub abandoned_queues: Vec<Arc<QueueConfig>>,
-    /// Messages for the operator about what is still stored, on the node that applied the change, in the queues that the change removes or
-    /// gives another type.
+    /// Messages for the operator about what is still stored, on the node that applied the change,
+    /// in the queues that the change removes or gives another type.
     #[serde(skip)]
     pub left_behind: Vec<String>,
 }
 
-/// The names of the resources of one kind, such as services, that a configuration change adds, removes or changes, in the order of the
-/// files.
+/// The names of the resources of one kind, such as services, that a configuration change adds,
+/// removes or changes, in the order of the files.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct ResourceChanges {
     pub added: Vec<Arc<str>>,
@@ -81,7 +86,8 @@ pub struct ResourceChanges {
     pub changed: Vec<Arc<str>>,
 }
 
-/// Compares two configurations like [`diff`], and also reports requests that move from one route to a less protected one.
+/// Compares two configurations like [`diff`], and also reports requests that move from one route to
+/// a less protected one.
 pub fn diff_of_change(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
     ConfigDiff {
         opened: opened_by_change(old, new),
@@ -201,7 +207,8 @@ impl StartupSettings {
         }
     }
 
-    /// Returns the settings that differ in `new` and take effect at the next start, as written in the file.
+    /// Returns the settings that differ in `new` and take effect at the next start, as written in
+    /// the file.
     pub fn pending_changes(&self, new: &GatewayConfig) -> Vec<&'static str> {
         let was = &self.node;
         let is = &new.node;
@@ -225,7 +232,8 @@ impl StartupSettings {
             .collect()
     }
 
-    /// Replaces the settings that need a restart in `described`, the JSON of a newer configuration, with those that are in effect.
+    /// Replaces the settings that need a restart in `described`, the JSON of a newer configuration,
+    /// with those that are in effect.
     pub fn restore_in_description(&self, new: &GatewayConfig, described: &mut Value) {
         let later = self.pending_changes(new);
         if later.is_empty() {
@@ -252,7 +260,8 @@ fn routes_that_may_differ<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) ->
     })
 }
 
-/// Strips the common prefix and suffix of two lists. After a change of one document, only that document's parts remain.
+/// Strips the common prefix and suffix of two lists. After a change of one document, only that
+/// document's parts remain.
 pub fn without_common_ends<T>(
     (old, new): Pair<'_, T>,
     is_common: fn(&Arc<T>, &Arc<T>) -> bool,
@@ -305,7 +314,8 @@ fn changes<T>(
 }
 
 impl ConfigDiff {
-    /// Returns whether the two compared configurations are equal. `kept`, which reports settings that could not be applied, is ignored.
+    /// Returns whether the two compared configurations are equal. `kept`, which reports settings
+    /// that could not be applied, is ignored.
     pub fn is_empty(&self) -> bool {
         *self
             == Self {
@@ -314,8 +324,8 @@ impl ConfigDiff {
             }
     }
 
-    /// Returns a warning about routes that the change opens to every caller, and about messages left in queues that it removes or gives
-    /// another type. `None` if there are neither.
+    /// Returns a warning about routes that the change opens to every caller, and about messages
+    /// left in queues that it removes or gives another type. `None` if there are neither.
     pub fn warning(&self) -> Option<String> {
         self.opened_text()
             .into_iter()
@@ -323,8 +333,8 @@ impl ConfigDiff {
             .reduce(|all, next| format!("{all}; {next}"))
     }
 
-    /// Returns a sentence that names the routes that were protected before the change and now admit every caller, or `None` if there are
-    /// none.
+    /// Returns a sentence that names the routes that were protected before the change and now admit
+    /// every caller, or `None` if there are none.
     pub fn opened_text(&self) -> Option<String> {
         const NAMED: usize = 5;
         let named = self
@@ -351,8 +361,8 @@ impl ResourceChanges {
     }
 }
 
-/// Formats the configuration changes as one log line, with the numbers of added, removed and changed items: `routes +1 -2 ~3, services ~1,
-/// admin`.
+/// Formats the configuration changes as one log line, with the numbers of added, removed and
+/// changed items: `routes +1 -2 ~3, services ~1, admin`.
 impl fmt::Display for ConfigDiff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds = [
@@ -453,8 +463,9 @@ impl AuthProvider {
 }
 
 impl Route {
-    /// Compares two routes except for their source location. Services are compared by name: a change in a service does not change the
-    /// route. The comparison uses the description that the revision hashes, plus what that masks or omits.
+    /// Compares two routes except for their source location. Services are compared by name: a
+    /// change in a service does not change the route. The comparison uses the description that the
+    /// revision hashes, plus what that masks or omits.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
         let operations = self
             .operations

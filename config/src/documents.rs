@@ -1,7 +1,8 @@
 //! Configuration documents: the named parts of a configuration that is stored in the cluster.
 //!
-//! Each file in a document has a virtual path, such as `document[orders]/routes.d/a.toml`. Source locations and settings that contain such
-//! a path therefore show which document they come from. A virtual path is never read from disk.
+//! Each file in a document has a virtual path, such as `document[orders]/routes.d/a.toml`. Source
+//! locations and settings that contain such a path therefore show which document they come from. A
+//! virtual path is never read from disk.
 
 use crate::names::{glob, is_valid_name};
 use fnv::FnvHasher;
@@ -15,23 +16,26 @@ use std::{
 
 /// The maximum size in bytes of all files of one document together.
 pub const DOCUMENT_MAX: usize = 16 << 20;
-/// The name of the only configuration document that may have `[defaults]`, `[auth]`, `[tokens]` and `[redis]`.
+/// The name of the only configuration document that may have `[defaults]`, `[auth]`, `[tokens]` and
+/// `[redis]`.
 pub const MAIN_DOCUMENT: &str = "main";
 
 const FILES_MAX: usize = 1000;
 const PATH_MAX: usize = 512;
 const NAME_MAX: usize = 200;
 
-/// The start of the virtual path of a file in a configuration document, as in `document[orders]/a.toml`. `NAME_END` follows the document's
-/// name.
+/// The start of the virtual path of a file in a configuration document, as in
+/// `document[orders]/a.toml`. `NAME_END` follows the document's name.
 const PATH_START: &str = "document[";
 const NAME_END: char = ']';
 
-/// A named configuration document: a TOML file with the files that it refers to, stored in the cluster.
+/// A named configuration document: a TOML file with the files that it refers to, stored in the
+/// cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Document {
     pub name: Arc<str>,
-    /// The files of the configuration document. If unchanged content keeps its `Arc`, it need not be compared file by file.
+    /// The files of the configuration document. If unchanged content keeps its `Arc`, it need not
+    /// be compared file by file.
     pub content: Arc<DocumentContent>,
 }
 
@@ -56,7 +60,8 @@ pub struct DocumentContent {
 }
 
 impl DocumentContent {
-    /// Whether two documents are equal apart from the line endings that git changes on Windows. In a template, line endings count.
+    /// Whether two documents are equal apart from the line endings that git changes on Windows. In
+    /// a template, line endings count.
     pub fn differs_only_in_line_ends(&self, other: &Self) -> bool {
         const TEXTS: [&str; 8] = ["toml", "json", "yaml", "yml", "proto", "pem", "crt", "jwks"];
         let is_same = |path: &str, own: &[u8], other: &[u8]| {
@@ -73,7 +78,8 @@ impl DocumentContent {
                 .all(|(path, own)| is_same(path, own, &other.files[path]))
     }
 
-    /// Checks that `main` is among the files, that paths are plain and relative, and that the document is within the size limits.
+    /// Checks that `main` is among the files, that paths are plain and relative, and that the
+    /// document is within the size limits.
     pub fn validate(&self) -> Result<(), String> {
         if self.files.len() > FILES_MAX {
             return Err(format!(
@@ -124,13 +130,14 @@ pub fn check_document_name(name: &str) -> Result<(), String> {
     ))
 }
 
-/// Returns whether the name of a document matches a pattern in which `*` stands for any characters, also `/`.
+/// Returns whether the name of a document matches a pattern in which `*` stands for any characters,
+/// also `/`.
 pub fn matches_document(pattern: &str, name: &str) -> bool {
     glob(pattern, name)
 }
 
-/// Whether an operator who is confined to `patterns` may change a document. A single-part document such as `route/orders` also matches by
-/// the part's name.
+/// Whether an operator who is confined to `patterns` may change a document. A single-part document
+/// such as `route/orders` also matches by the part's name.
 pub fn is_within_confinement(patterns: &[Arc<str>], document: &str) -> bool {
     let part = ["route/", "service/", "limit/"]
         .into_iter()
@@ -176,7 +183,8 @@ pub(crate) fn document_path(document: &str, file: &str) -> PathBuf {
     format!("{PATH_START}{document}{NAME_END}{slash}{file}").into()
 }
 
-/// Splits a virtual path into the name of a configuration document and the file within it. Returns `None` for a path on a disk.
+/// Splits a virtual path into the name of a configuration document and the file within it. Returns
+/// `None` for a path on a disk.
 pub(crate) fn split_document_path(path: &Path) -> Option<(&str, &str)> {
     let (document, rest) = path
         .to_str()?
@@ -192,7 +200,8 @@ pub(crate) fn split_document_path(path: &Path) -> Option<(&str, &str)> {
     ))
 }
 
-/// Removes `.` and `..` from a relative path. Returns `None` if it leaves the folder at which it starts.
+/// Removes `.` and `..` from a relative path. Returns `None` if it leaves the folder at which it
+/// starts.
 pub(crate) fn normalize(path: &str) -> Option<String> {
     let mut parts = Vec::new();
     for part in path.split('/') {
@@ -208,8 +217,8 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
 /// Files that are held in memory. The content of a path never changes.
 pub type ObjectFiles = BTreeMap<PathBuf, Arc<[u8]>>;
 
-/// The files that a configuration holds in memory, by path: those of cluster-stored configuration documents, and the entries of the Secrets
-/// and ConfigMaps that Kubernetes objects refer to.
+/// The files that a configuration holds in memory, by path: those of cluster-stored configuration
+/// documents, and the entries of the Secrets and ConfigMaps that Kubernetes objects refer to.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct CarriedFiles {
     /// The documents of the configuration, sorted by name.
@@ -225,7 +234,8 @@ impl CarriedFiles {
         }
     }
 
-    /// Returns the content of a file of a document, or `None` if the path is not in a document and has to be read from the disk.
+    /// Returns the content of a file of a document, or `None` if the path is not in a document and
+    /// has to be read from the disk.
     pub fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>> {
         self.covers(path).then(|| {
             self.get(path)
@@ -241,7 +251,8 @@ impl CarriedFiles {
             .map(|at| &self.documents[at].content)
     }
 
-    /// Returns the index of a document in the sorted list, or as the error the index at which it would be inserted.
+    /// Returns the index of a document in the sorted list, or as the error the index at which it
+    /// would be inserted.
     pub(crate) fn position(&self, document: &str) -> Result<usize, usize> {
         self.documents
             .binary_search_by(|other| (*other.name).cmp(document))
@@ -252,7 +263,8 @@ impl CarriedFiles {
         &self.documents
     }
 
-    /// Whether `path` points into one of the configuration documents. The document need not have such a file.
+    /// Whether `path` points into one of the configuration documents. The document need not have
+    /// such a file.
     pub fn covers(&self, path: &Path) -> bool {
         split_document_path(path).is_some_and(|(document, _)| self.content(document).is_some())
             || self.of_objects.contains_key(path)
@@ -277,8 +289,8 @@ impl CarriedFiles {
         Some(files.map(|file| document_path(document, file)).collect())
     }
 
-    /// Returns a copy with only those files of configuration documents that `paths` names. Settings that hold such a copy compare as
-    /// changed when one of these files changes.
+    /// Returns a copy with only those files of configuration documents that `paths` names. Settings
+    /// that hold such a copy compare as changed when one of these files changes.
     pub(crate) fn only<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Self {
         let mut documents = BTreeMap::<Arc<str>, DocumentContent>::new();
         for (document, file) in paths.filter_map(|path| split_document_path(path)) {

@@ -1,7 +1,8 @@
-//! The codes of the errors that a request may end with, and the explanations that `shoal error` prints.
+//! The codes of the errors that a request may end with, and the explanations that `shoal error`
+//! prints.
 //!
-//! The data plane's `request/rejection.rs` chooses the code and the status of a response. Only the text of a code, such as `E4290`, is
-//! stored or sent, and a released text does not change.
+//! The data plane's `request/rejection.rs` chooses the code and the status of a response. Only the
+//! text of a code, such as `E4290`, is stored or sent, and a released text does not change.
 
 use serde::{Serialize, Serializer};
 use strum::{Display, EnumString, IntoStaticStr, VariantArray};
@@ -9,7 +10,8 @@ use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 /// Defines [`ErrorCode`] from a table, so that no code lacks its class or its explanation.
 macro_rules! error_codes {
     ($($class:ident { $($name:ident = $text:literal: $explanation:literal,)* })*) => {
-        /// Why shoal has refused a request or could not complete it. Codes are ordered like their texts.
+        /// Why shoal has refused a request or could not complete it. Codes are ordered like their
+        /// texts.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Display, EnumString, IntoStaticStr, VariantArray)]
         pub enum ErrorCode {
             $($(
@@ -25,7 +27,8 @@ macro_rules! error_codes {
                 }
             }
 
-            /// Returns a paragraph whose first sentence says what has happened. The others say what to do.
+            /// Returns a paragraph whose first sentence says what has happened. The others say what
+            /// to do.
             pub fn explanation(self) -> &'static str {
                 match self {
                     $($(Self::$name => $explanation,)*)*

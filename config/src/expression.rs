@@ -1,7 +1,8 @@
 //! Expressions in CEL, the Common Expression Language. No other module uses the `cel` crate.
 //!
-//! `compile` checks names and types, and replaces each access to a request value with a numbered input. A compiled expression therefore
-//! lists exactly the values that it reads, and `evaluate` fetches no others.
+//! `compile` checks names and types, and replaces each access to a request value with a numbered
+//! input. A compiled expression therefore lists exactly the values that it reads, and `evaluate`
+//! fetches no others.
 
 mod compile;
 mod evaluate;
@@ -22,7 +23,8 @@ const LENGTH_MAX: usize = 4_096;
 const DEPTH_MAX: u16 = 32;
 /// The maximum number of iterations of all loops in one evaluation together.
 const TURNS_MAX: u64 = 2_000;
-/// The maximum total size, in bytes, of the values that one evaluation of an expression may read and create.
+/// The maximum total size, in bytes, of the values that one evaluation of an expression may read
+/// and create.
 const WORK_MAX: usize = 256 << 10;
 
 /// The type of result that an expression must have.
@@ -34,8 +36,8 @@ pub(crate) enum Wanted {
 
 pub struct Expression {
     text: Arc<str>,
-    /// Whether the expression's source text is hidden in output, because it has a value from an environment variable or a local file, which
-    /// may be a secret.
+    /// Whether the expression's source text is hidden in output, because it has a value from an
+    /// environment variable or a local file, which may be a secret.
     is_masked: bool,
     tree: IdedExpr,
     reads: Vec<InputRead>,
@@ -49,13 +51,14 @@ impl Expression {
         &self.reads
     }
 
-    /// Whether the expression reads an input that is known only after a provider has accepted the caller.
+    /// Whether the expression reads an input that is known only after a provider has accepted the
+    /// caller.
     pub fn reads_identity(&self) -> bool {
         self.reads.iter().any(|read| read.input.needs_identity())
     }
 
-    /// Whether the CEL expression reads request values that are hidden from operators: token claims, client certificate fields, headers,
-    /// cookies or query parameters.
+    /// Whether the CEL expression reads request values that are hidden from operators: token
+    /// claims, client certificate fields, headers, cookies or query parameters.
     pub(crate) fn reads_hidden_values(&self) -> bool {
         self.reads.iter().any(|read| {
             matches!(
@@ -65,14 +68,16 @@ impl Expression {
         })
     }
 
-    /// Whether a regular expression in this CEL expression contains a backspace character, which is what CEL and TOML strings make of `\b`.
+    /// Whether a regular expression in this CEL expression contains a backspace character, which is
+    /// what CEL and TOML strings make of `\b`.
     pub(crate) fn has_backspace_in_pattern(&self) -> bool {
         self.patterns
             .iter()
             .any(|pattern| pattern.0.as_str().contains('\u{8}'))
     }
 
-    /// Returns the source text of the CEL expression, even if `Display` hides it because it may contain a secret.
+    /// Returns the source text of the CEL expression, even if `Display` hides it because it may
+    /// contain a secret.
     pub(crate) fn written(&self) -> &str {
         &self.text
     }
@@ -82,7 +87,8 @@ impl Expression {
         self.text.split(['\'', '"']).skip(1).step_by(2)
     }
 
-    /// Whether a path literal in the expression has a raw space or non-ASCII character, which a request path has percent-encoded.
+    /// Whether a path literal in the expression has a raw space or non-ASCII character, which a
+    /// request path has percent-encoded.
     pub fn has_unescaped_text(&self) -> bool {
         self.literals().any(|text| {
             text.contains('/')
@@ -91,8 +97,9 @@ impl Expression {
         })
     }
 
-    /// Returns `path` with each word that also occurs in the expression's string literals changed to the letter case used there. The rest
-    /// keeps its case, because a capture may be compared with a name.
+    /// Returns `path` with each word that also occurs in the expression's string literals changed
+    /// to the letter case used there. The rest keeps its case, because a capture may be compared
+    /// with a name.
     pub fn with_own_words(&self, path: &str) -> String {
         let lower = path.to_ascii_lowercase();
         let mut spelled = path.to_string();
@@ -108,8 +115,9 @@ impl Expression {
         spelled
     }
 
-    /// Returns `path` with the letter case that this condition's source text uses, and in lower case elsewhere: `/ADMIN/X` is `/Admin/x`
-    /// for `path.startsWith("/Admin")`. On a case-insensitive route, a caller could otherwise avoid the condition by changing the case.
+    /// Returns `path` with the letter case that this condition's source text uses, and in lower
+    /// case elsewhere: `/ADMIN/X` is `/Admin/x` for `path.startsWith("/Admin")`. On a
+    /// case-insensitive route, a caller could otherwise avoid the condition by changing the case.
     pub fn in_own_case(&self, path: &str) -> String {
         let lower = path.to_ascii_lowercase();
         let mut spelled = lower.clone();
@@ -133,8 +141,8 @@ impl Expression {
         spelled
     }
 
-    /// Returns the places where the CEL expression reads a request value without ever testing for its presence. These reads fail if a
-    /// request lacks the value.
+    /// Returns the places where the CEL expression reads a request value without ever testing for
+    /// its presence. These reads fail if a request lacks the value.
     pub(crate) fn unguarded_reads(&self) -> impl Iterator<Item = &InputRead> {
         let is_guarded = |input: &Input| {
             self.reads

@@ -1,7 +1,8 @@
 //! The format of a configuration file: every table and key with its type and default.
 //!
-//! `docs/configuration.md` and the JSON Schema are generated from the doc comments of the keys, so these are written for
-//! operators. A value that is wrong by itself is reported while it is read; `check` reports values that contradict each other.
+//! `docs/configuration.md` and the JSON Schema are generated from the doc comments of the keys, so
+//! these are written for operators. A value that is wrong by itself is reported while it is read;
+//! `check` reports values that contradict each other.
 
 pub(crate) mod acme;
 pub(crate) mod allowance;
@@ -91,53 +92,66 @@ section! {
     Root {
         /// Version of the configuration format.
         version: FormatVersion,
-        /// Other configuration files to include, such as `["routes.d/*.toml"]`. `*` is allowed only in the file name; matching files are
-        /// read in alphabetical order. Included files cannot include others.
+        /// Other configuration files to include, such as `["routes.d/*.toml"]`. `*` is allowed only
+        /// in the file name; matching files are read in alphabetical order. Included files cannot
+        /// include others.
         include: SpannedList<SharedStr> = [],
         /// Settings of this node: its name, location, state directory and resource limits.
         node: NodeTable,
-        /// How nodes of a cluster find and trust each other. A node without this section runs alone.
+        /// How nodes of a cluster find and trust each other. A node without this section runs
+        /// alone.
         cluster: ClusterTable,
-        /// Where services, routes and limits come from: this file, or documents stored in the cluster.
+        /// Where services, routes and limits come from: this file, or documents stored in the
+        /// cluster.
         config: ConfigTable,
         /// A listener: one or more addresses on which the node accepts requests.
         listen: SpannedMap<ListenTable> = {},
-        /// The ACME certificate authority (CA) that issues and renews the certificates for the host names in a listener's `tls.acme`.
+        /// The ACME certificate authority (CA) that issues and renews the certificates for the host
+        /// names in a listener's `tls.acme`.
         acme: AcmeTable,
-        /// A service (also called an upstream or backend): a set of interchangeable endpoints to which routes forward requests.
+        /// A service (also called an upstream or backend): a set of interchangeable endpoints to
+        /// which routes forward requests.
         service: SpannedMap<ServiceTable> = {},
         /// An API with several versions.
         api: SpannedMap<ApiTable> = {},
-        /// A queue that holds the requests stored by routes with `enqueue`, and delivers them to a service.
+        /// A queue that holds the requests stored by routes with `enqueue`, and delivers them to a
+        /// service.
         queue: SpannedMap<QueueTable> = {},
-        /// An external service, such as a web application firewall, that inspects the requests of routes with `process`.
+        /// An external service, such as a web application firewall, that inspects the requests of
+        /// routes with `process`.
         processor: SpannedMap<ProcessorTable> = {},
-        /// An authentication provider. As soon as one is defined, every route requires authentication unless its `auth` says otherwise.
+        /// An authentication provider. As soon as one is defined, every route requires
+        /// authentication unless its `auth` says otherwise.
         auth: SpannedMap<ProviderTable> = {},
         /// The built-in token service, which issues tokens to the cluster's own clients and users.
         tokens: TokensTable,
-        /// A route: which requests it matches, and how they are handled. The most specific match wins, regardless of the order in the file.
+        /// A route: which requests it matches, and how they are handled. The most specific match
+        /// wins, regardless of the order in the file.
         route: SpannedList<RouteTable> = [],
-        /// Default settings for routes that do not set these keys themselves. A route turns a default off with an empty value, or with
-        /// `auth = "none"` for authentication.
+        /// Default settings for routes that do not set these keys themselves. A route turns a
+        /// default off with an empty value, or with `auth = "none"` for authentication.
         defaults: DefaultsTable,
         /// A rate limit, quota or concurrency limit, shared by all routes that name it.
         limit: SpannedMap<LimitTable> = {},
-        /// A rule that temporarily bans a caller on all nodes after it has received too many error responses.
+        /// A rule that temporarily bans a caller on all nodes after it has received too many error
+        /// responses.
         ban: SpannedMap<BanTable> = {},
-        /// The response cache for routes with `cache`: how much memory it uses, and how the nodes of a region share responses.
+        /// The response cache for routes with `cache`: how much memory it uses, and how the nodes
+        /// of a region share responses.
         cache: NodeCacheTable,
-        /// The Redis server that counts limits with `backend = "redis"`, and stores responses for `[cache] region = "redis"`. While it does
-        /// not respond, the nodes continue without it.
+        /// The Redis server that counts limits with `backend = "redis"`, and stores responses for
+        /// `[cache] region = "redis"`. While it does not respond, the nodes continue without it.
         redis: RedisTable,
-        /// Access to the Kubernetes API server, which is used to discover the pods of `k8s://` endpoints and to read Gateways and
-        /// Ingresses. In a pod, `server`, `token` and `ca` need not be set.
+        /// Access to the Kubernetes API server, which is used to discover the pods of `k8s://`
+        /// endpoints and to read Gateways and Ingresses. In a pod, `server`, `token` and `ca` need
+        /// not be set.
         kubernetes: KubernetesTable,
-        /// How this node fetches the secrets and certificates written as `{ key_vault = "https://…" }` from Azure Key Vault. In Azure, the
-        /// defaults usually work.
+        /// How this node fetches the secrets and certificates written as
+        /// `{ key_vault = "https://…" }` from Azure Key Vault. In Azure, the defaults usually work.
         key_vault: KeyVaultTable,
-        /// The admin API. Other machines can reach it only if you set `token` and `tls`. Prometheus and health probes do not need it: use
-        /// `serve = ["health", "metrics"]` on an internal listener.
+        /// The admin API. Other machines can reach it only if you set `token` and `tls`. Prometheus
+        /// and health probes do not need it: use `serve = ["health", "metrics"]` on an internal
+        /// listener.
         admin: AdminTable,
         /// Access log, metrics and traces.
         telemetry: TelemetryTable,

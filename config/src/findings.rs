@@ -1,5 +1,6 @@
-//! Records the side effects of reading or checking a part of the configuration, such as reported problems and referenced files. They are
-//! replayed into the reader when the cached result is reused.
+//! Records the side effects of reading or checking a part of the configuration, such as reported
+//! problems and referenced files. They are replayed into the reader when the cached result is
+//! reused.
 
 use crate::{
     file::{ConfigReader, reader::NodeValueUse},
@@ -18,8 +19,8 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    /// Runs `work`, and returns its result with a copy of the problems, referenced files and other findings that it added to the
-    /// configuration reader.
+    /// Runs `work`, and returns its result with a copy of the problems, referenced files and other
+    /// findings that it added to the configuration reader.
     pub(crate) fn of<'s, T>(
         r: &mut ConfigReader<'s>,
         work: impl FnOnce(&mut ConfigReader<'s>) -> T,
@@ -42,8 +43,9 @@ impl Findings {
         (result, findings)
     }
 
-    /// Whether reading this part of the configuration reported an error. Its result is then not reused, because an error may depend on any
-    /// other part, for example through the names that its message suggests.
+    /// Whether reading this part of the configuration reported an error. Its result is then not
+    /// reused, because an error may depend on any other part, for example through the names that
+    /// its message suggests.
     pub(crate) fn has_errors(&self) -> bool {
         self.has_errors
     }

@@ -1,4 +1,5 @@
-//! The parts of a checked configuration: names resolved, defaults filled in, every quantity in its own type.
+//! The parts of a checked configuration: names resolved, defaults filled in, every quantity in its
+//! own type.
 //!
 //! The other crates work with these types. `gateway_config` puts them together.
 

@@ -22,7 +22,8 @@ use std::{
 /// The whole configuration of a node.
 #[derive(Clone, Debug)]
 pub struct GatewayConfig {
-    /// Hash of the parts that all nodes share; equal configurations have equal revisions on every node.
+    /// Hash of the parts that all nodes share; equal configurations have equal revisions on every
+    /// node.
     pub revision: Revision,
     pub node: NodeConfig,
     pub config: ConfigSettings,
@@ -36,7 +37,8 @@ pub struct GatewayConfig {
     pub limits: Vec<Arc<Limit>>,
     /// The entries of `limit` in `[defaults]`, as they are written.
     pub default_limits: Vec<Arc<str>>,
-    /// Ways to authenticate callers, from `[auth.NAME]`. Those that are only for operators come last.
+    /// Ways to authenticate callers, from `[auth.NAME]`. Those that are only for operators come
+    /// last.
     pub providers: Vec<Arc<AuthProvider>>,
     /// APIs with several versions.
     pub apis: Vec<Arc<ApiConfig>>,
@@ -47,28 +49,34 @@ pub struct GatewayConfig {
     pub tokens: TokensConfig,
     pub routes: Arc<RoutingTable>,
     pub cache: CacheConfig,
-    /// The Redis that counts the limits with `backend = "redis"`, and may hold the cached responses of a region.
+    /// The Redis that counts the limits with `backend = "redis"`, and may hold the cached responses
+    /// of a region.
     pub redis: Option<RedisConfig>,
-    /// How to reach the Kubernetes API server. `None` if no service has pods as endpoints and no Kubernetes objects are served.
+    /// How to reach the Kubernetes API server. `None` if no service has pods as endpoints and no
+    /// Kubernetes objects are served.
     pub kubernetes: Option<KubernetesConfig>,
     /// The settings for serving Kubernetes objects. `None` if the node serves none.
     pub objects: Option<ObjectsConfig>,
-    /// The Azure Key Vault settings. `None` if `[key_vault]` is not written, so that its defaults apply.
+    /// The Azure Key Vault settings. `None` if `[key_vault]` is not written, so that its defaults
+    /// apply.
     pub key_vault: Option<KeyVaultConfig>,
     pub admin: AdminConfig,
     pub telemetry: TelemetryConfig,
     pub drills: DrillsConfig,
-    /// Every file on the disk that was read, including secrets and certificates. Changes to them trigger a reload.
+    /// Every file on the disk that was read, including secrets and certificates. Changes to them
+    /// trigger a reload.
     pub files: Vec<PathBuf>,
     /// Path and text of the node's local configuration file and of the files that it includes.
     pub sources: Vec<(PathBuf, Arc<str>)>,
-    /// Path and text of the schemas, OpenAPI documents and templates that the node's own files name.
+    /// Path and text of the schemas, OpenAPI documents and templates that the node's own files
+    /// name.
     pub body_files: Vec<(PathBuf, Arc<str>)>,
-    /// The files bundled in the cluster's configuration documents. Paths in settings may lead there instead of to the disk.
+    /// The files bundled in the cluster's configuration documents. Paths in settings may lead there
+    /// instead of to the disk.
     pub carried: CarriedFiles,
     pub held: HeldDocuments,
-    /// The local files and environment variables that the configuration documents were built with, so that the next configuration can keep
-    /// serving a document whose secret has disappeared.
+    /// The local files and environment variables that the configuration documents were built with,
+    /// so that the next configuration can keep serving a document whose secret has disappeared.
     pub inputs: DocumentInputs,
 }
 
@@ -77,7 +85,8 @@ pub struct GatewayConfig {
 pub struct ObjectsConfig {
     pub settings: Arc<ObjectSettings>,
     pub shared: Arc<SharedDefinitions>,
-    /// The same configuration without the parts from Kubernetes objects. Set only in a configuration that has such parts.
+    /// The same configuration without the parts from Kubernetes objects. Set only in a
+    /// configuration that has such parts.
     pub base: Option<Arc<GatewayConfig>>,
 }
 
@@ -89,7 +98,8 @@ impl GatewayConfig {
             .find(|config| *config.name == *name)
     }
 
-    /// Returns the secret files that are not among [`files`](Self::files), because the node reads them again whenever it needs them.
+    /// Returns the secret files that are not among [`files`](Self::files), because the node reads
+    /// them again whenever it needs them.
     pub fn unwatched_secret_files(&self) -> impl Iterator<Item = &Path> {
         let of_vault = self.key_vault.iter().map(|vault| match &vault.identity {
             VaultIdentity::Written(credentials) | VaultIdentity::Found(credentials) => credentials,
@@ -124,7 +134,8 @@ impl GatewayConfig {
             .map(PathBuf::as_path)
     }
 
-    /// Returns the routes that use this authentication provider, including the routes for API versions and operations.
+    /// Returns the routes that use this authentication provider, including the routes for API
+    /// versions and operations.
     pub fn routes_of_provider<'a>(
         &'a self,
         provider: &'a AuthProvider,
@@ -136,7 +147,8 @@ impl GatewayConfig {
         all.filter(|route| route.has_provider(&provider.name))
     }
 
-    /// Returns the configuration from the file or the documents alone, without the parts from Kubernetes objects.
+    /// Returns the configuration from the file or the documents alone, without the parts from
+    /// Kubernetes objects.
     pub fn without_objects(self: &Arc<Self>) -> &Arc<Self> {
         self.objects
             .as_ref()
@@ -149,15 +161,18 @@ impl GatewayConfig {
         self.objects.is_some() && name.starts_with(OBJECT_PREFIX)
     }
 
-    /// Returns the content of a file that a setting names, if it is bundled in a cluster-stored configuration document.
+    /// Returns the content of a file that a setting names, if it is bundled in a cluster-stored
+    /// configuration document.
     pub fn carried_file(&self, path: &Path) -> Option<&[u8]> {
         self.carried.get(path)
     }
 
-    /// Returns the routes of one cluster-stored configuration document, in a configuration that is made of such documents alone.
+    /// Returns the routes of one cluster-stored configuration document, in a configuration that is
+    /// made of such documents alone.
     pub fn routes_of<'g>(&'g self, document: &'g str) -> impl Iterator<Item = &'g Arc<Route>> {
         let all = self.routes.as_slice();
-        // Routes follow each other by the names of their documents, except for those that tell the status of messages, which come last.
+        // Routes follow each other by the names of their documents, except for those that tell the
+        // status of messages, which come last.
         let is_made = |route: &&Arc<Route>| route.is_status_route();
         let (written, made) =
             all.split_at(all.len() - all.iter().rev().take_while(is_made).count());

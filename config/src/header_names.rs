@@ -1,9 +1,11 @@
-//! Parses and records the header names in a configuration, to determine which headers each route may read or change.
+//! Parses and records the header names in a configuration, to determine which headers each route
+//! may read or change.
 //!
-//! Every header name in a file goes through [`HeaderNameLog::parse`]; a test checks that no other code in this crate parses one. A new
-//! configuration key therefore needs no registration: a header that it names is recorded for the enclosing table, and for each route that
-//! refers to that table. The request values that placeholders and expressions read, and all token claims that are read, are recorded in the
-//! same way.
+//! Every header name in a file goes through [`HeaderNameLog::parse`]; a test checks that no other
+//! code in this crate parses one. A new configuration key therefore needs no registration: a header
+//! that it names is recorded for the enclosing table, and for each route that refers to that table.
+//! The request values that placeholders and expressions read, and all token claims that are read,
+//! are recorded in the same way.
 
 use crate::{
     SentValue, ValueTemplate, ValueTemplatePart,
@@ -48,19 +50,21 @@ impl NamedHeaders {
         self.0.as_ref().map_or(&[], |lists| &lists.claims)
     }
 
-    /// Returns the distinct headers, cookies and query parameters that placeholders read, or `None` if they read none.
+    /// Returns the distinct headers, cookies and query parameters that placeholders read, or `None`
+    /// if they read none.
     #[inline]
     pub fn sent_values(&self) -> Option<&Arc<[SentValue]>> {
         self.0.as_ref()?.sent.as_ref()
     }
 }
 
-/// The header names found while a configuration is read, in order. Those of one route, service or other definition lie between a
-/// [`mark`](Self::mark) and that definition's end.
+/// The header names found while a configuration is read, in order. Those of one route, service or
+/// other definition lie between a [`mark`](Self::mark) and that definition's end.
 #[derive(Default)]
 pub struct HeaderNameLog {
     named: Vec<Named>,
-    /// Whether header names may have underscores. Kubernetes objects may use any name that HTTP allows.
+    /// Whether header names may have underscores. Kubernetes objects may use any name that HTTP
+    /// allows.
     pub(crate) allows_underscores: bool,
 }
 
@@ -94,7 +98,8 @@ impl HeaderNameLog {
         Ok(self.implied(name))
     }
 
-    /// Records and returns a header name that a configuration key implies without spelling it, such as a default.
+    /// Records and returns a header name that a configuration key implies without spelling it, such
+    /// as a default.
     pub(crate) fn implied(&mut self, name: HeaderName) -> HeaderName {
         self.named.push(Named::Header(name.clone()));
         name
@@ -122,7 +127,8 @@ impl HeaderNameLog {
         self.named.push(Named::Sent(sent.clone()));
     }
 
-    /// Records the header names that another definition uses, such as a service, as also used by the definition being read.
+    /// Records the header names that another definition uses, such as a service, as also used by
+    /// the definition being read.
     pub(crate) fn include(&mut self, names: &NamedHeaders) {
         let Some(lists) = &names.0 else { return };
         self.named

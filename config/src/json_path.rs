@@ -1,4 +1,5 @@
-//! Parses and represents the paths that select fields of a JSON body for editing, such as `items[].name`.
+//! Parses and represents the paths that select fields of a JSON body for editing, such as
+//! `items[].name`.
 
 use crate::problem::{PatternError, codes};
 use serde::{Serialize, Serializer};
@@ -20,7 +21,8 @@ fn name_at(text: &str) -> (String, usize) {
     (name, text.len())
 }
 
-/// A path to fields of a JSON body. It is never empty, and does not end with [`JsonStep::Each`] or [`JsonStep::AnyDepth`].
+/// A path to fields of a JSON body. It is never empty, and does not end with [`JsonStep::Each`] or
+/// [`JsonStep::AnyDepth`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JsonPath(pub Vec<JsonStep>);
 

@@ -21,7 +21,8 @@ use toml::de::{DeTable, DeValue};
 /// The parsed TOML tables of a configuration file and of the files that it includes.
 #[derive(Default)]
 pub(crate) struct LoadedFiles {
-    /// The top-level table of each file, the main file first. Empty if the main file cannot be read.
+    /// The top-level table of each file, the main file first. Empty if the main file cannot be
+    /// read.
     pub(crate) roots: Vec<Root>,
     pub(crate) shared_sections: Vec<SharedSection>,
     /// The span from the start of the file that has `[defaults]` to the last value of that table.
@@ -162,7 +163,8 @@ impl<'r, 's> FileLoader<'r, 's> {
         found
     }
 
-    /// Loads one configuration file from its content, and returns the number by which spans refer to it.
+    /// Loads one configuration file from its content, and returns the number by which spans refer
+    /// to it.
     fn load_file(&mut self, path: &Path, content: Vec<u8>) -> u32 {
         let r = &mut *self.reader;
         let text: Arc<str> = match String::from_utf8(content) {
@@ -248,7 +250,8 @@ impl<'r, 's> FileLoader<'r, 's> {
     }
 }
 
-/// Returns the offset after the last part of a value. The span of a table with a header does not cover its keys.
+/// Returns the offset after the last part of a value. The span of a table with a header does not
+/// cover its keys.
 fn end_of(value: &toml::Spanned<DeValue<'_>>) -> usize {
     let inner = match value.get_ref() {
         DeValue::Table(table) => table.values().map(end_of).max(),
@@ -258,7 +261,8 @@ fn end_of(value: &toml::Spanned<DeValue<'_>>) -> usize {
     value.span().end.max(inner.unwrap_or(0))
 }
 
-/// Returns the range of a possible secret on a line that cannot be parsed: everything after a key that usually has a secret value.
+/// Returns the range of a possible secret on a line that cannot be parsed: everything after a key
+/// that usually has a secret value.
 fn possible_secret(text: &str, at: usize) -> Option<Range<usize>> {
     const KEYS: [&str; 7] = [
         "token",

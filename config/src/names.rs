@@ -1,5 +1,5 @@
-//! The names of routes, services and other configured items. Each kind has its own type, so that a route name cannot be used to look up a
-//! service.
+//! The names of routes, services and other configured items. Each kind has its own type, so that a
+//! route name cannot be used to look up a service.
 
 use serde::Serialize;
 use std::{borrow::Borrow, fmt, sync::Arc};
@@ -62,7 +62,8 @@ name!(
     ServiceName
 );
 name!(
-    /// Name of a limit, as in `[limit.NAME]`. An inline limit is named after its route and its position there.
+    /// Name of a limit, as in `[limit.NAME]`. An inline limit is named after its route and its
+    /// position there.
     LimitName
 );
 name!(
@@ -74,7 +75,8 @@ name!(
     ListenerName
 );
 
-/// Returns whether a text is a DNS label in lower case. Names of clusters and regions must be, because they appear in certificates.
+/// Returns whether a text is a DNS label in lower case. Names of clusters and regions must be,
+/// because they appear in certificates.
 pub fn is_dns_label(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=LABEL_MAX).contains(&text.len())
@@ -88,8 +90,8 @@ pub fn is_dns_name(text: &str) -> bool {
     text.len() <= LABEL_MAX && text.split('.').all(is_dns_label)
 }
 
-/// Returns whether a text can be the value of a label in Kubernetes: empty, or up to 63 letters, digits, `-`, `_` and `.` that begin and end
-/// with a letter or a digit.
+/// Returns whether a text can be the value of a label in Kubernetes: empty, or up to 63 letters,
+/// digits, `-`, `_` and `.` that begin and end with a letter or a digit.
 pub(crate) fn is_label_value(text: &str) -> bool {
     const MARKS: [char; 3] = ['-', '_', '.'];
     let plain = |character: char| character.is_ascii_alphanumeric() || MARKS.contains(&character);
@@ -101,8 +103,8 @@ pub(crate) fn is_label_value(text: &str) -> bool {
 
 const LABEL_MAX: usize = 63;
 
-/// Returns whether a header, given in lower case, identifies the caller. Only shoal may set such headers: those that callers send are
-/// removed before routes are matched.
+/// Returns whether a header, given in lower case, identifies the caller. Only shoal may set such
+/// headers: those that callers send are removed before routes are matched.
 pub fn is_identity_header(name: &str) -> bool {
     name == "x-api-client" || name.starts_with("x-shoal-") || name.starts_with("x-jwt-")
 }
@@ -127,7 +129,8 @@ pub(crate) fn glob(pattern: &str, name: &str) -> bool {
     left.len() >= last.len() && left.ends_with(last)
 }
 
-/// Returns whether a text is a valid name for a service, limit or other named definition: 1 to 128 letters, digits and `-`, `_`, `.`, `~`.
+/// Returns whether a text is a valid name for a service, limit or other named definition: 1 to 128
+/// letters, digits and `-`, `_`, `.`, `~`.
 pub fn is_valid_name(text: &str) -> bool {
     (1..=128).contains(&text.len())
         && text
@@ -135,7 +138,8 @@ pub fn is_valid_name(text: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'~'))
 }
 
-/// Derives the id of a route from its match: `GET shop.example.com/v1/{sku}` becomes `get-shop.example.com-v1-sku`.
+/// Derives the id of a route from its match: `GET shop.example.com/v1/{sku}` becomes
+/// `get-shop.example.com-v1-sku`.
 pub fn route_id_from_match(text: &str) -> String {
     let mut id = String::new();
     for c in text.chars() {

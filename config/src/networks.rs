@@ -1,5 +1,6 @@
-//! Subtracts IP networks from each other. This is needed where deny rules cannot be expressed directly: in the allow list of an API key,
-//! and for access lists in which the first matching line wins.
+//! Subtracts IP networks from each other. This is needed where deny rules cannot be expressed
+//! directly: in the allow list of an API key, and for access lists in which the first matching line
+//! wins.
 
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -7,10 +8,12 @@ use std::net::IpAddr;
 /// The maximum number of networks that an API key can have.
 pub const NETWORKS_MAX: usize = 64;
 
-/// The maximum number of networks that may result from subtracting IP networks. With more, the subtraction gives up.
+/// The maximum number of networks that may result from subtracting IP networks. With more, the
+/// subtraction gives up.
 const PIECES_MAX: usize = 1_024;
 
-/// Parses networks and single IP addresses, and merges adjacent or overlapping ones. Returns `None` if any string cannot be parsed.
+/// Parses networks and single IP addresses, and merges adjacent or overlapping ones. Returns `None`
+/// if any string cannot be parsed.
 pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>> {
     let network = |text: &str| {
         text.parse()
@@ -25,8 +28,8 @@ pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>>
     ))
 }
 
-/// Returns the networks of `allow`, or all addresses if it is empty, minus those of `deny`. `None` if the result has more networks than the
-/// allow list of an API key can hold.
+/// Returns the networks of `allow`, or all addresses if it is empty, minus those of `deny`. `None`
+/// if the result has more networks than the allow list of an API key can hold.
 pub fn allowed(allow: Vec<IpNet>, deny: &[IpNet]) -> Option<Vec<IpNet>> {
     let mut pieces = without_all(
         if allow.is_empty() {
@@ -54,7 +57,8 @@ pub fn without_all(mut pieces: Vec<IpNet>, others: &[IpNet]) -> Option<Vec<IpNet
     Some(pieces)
 }
 
-/// The addresses that both lists have. Two networks either do not overlap, or one contains the other.
+/// The addresses that both lists have. Two networks either do not overlap, or one contains the
+/// other.
 pub fn intersection(one: &[IpNet], other: &[IpNet]) -> Vec<IpNet> {
     let within =
         |network: &&IpNet, list: &[IpNet]| list.iter().any(|wider| wider.contains(*network));

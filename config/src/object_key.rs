@@ -1,5 +1,5 @@
-//! Identifies Kubernetes objects: their kinds and keys, the names of the routes and services generated from them, and which objects a node
-//! watches.
+//! Identifies Kubernetes objects: their kinds and keys, the names of the routes and services
+//! generated from them, and which objects a node watches.
 //!
 //! The crate `translate` reads their content.
 
@@ -13,7 +13,8 @@ use std::{fmt, sync::Arc};
 use strum::{EnumString, IntoStaticStr, VariantArray};
 
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
-/// The placeholder file name in source locations of configuration that is translated from a Kubernetes object.
+/// The placeholder file name in source locations of configuration that is translated from a
+/// Kubernetes object.
 pub const PART_FILE: &str = ":object";
 
 #[derive(
@@ -98,7 +99,8 @@ impl ObjectKind {
         }
     }
 
-    /// Whether the kind is a custom resource, which an API server knows only after its CRD has been installed.
+    /// Whether the kind is a custom resource, which an API server knows only after its CRD has been
+    /// installed.
     pub fn is_custom(self) -> bool {
         self.api_version().starts_with(GATEWAY_GROUP)
     }
@@ -108,12 +110,14 @@ impl ObjectKind {
         matches!(self, Self::GatewayClass | Self::Gateway | Self::HttpRoute)
     }
 
-    /// Whether the kind is Secret or ConfigMap. Only their names are watched; their data is fetched when another object names them.
+    /// Whether the kind is Secret or ConfigMap. Only their names are watched; their data is fetched
+    /// when another object names them.
     pub fn has_data(self) -> bool {
         matches!(self, Self::Secret | Self::ConfigMap)
     }
 
-    /// Returns the Kubernetes API path that lists this kind in a namespace, or in all namespaces if that is empty.
+    /// Returns the Kubernetes API path that lists this kind in a namespace, or in all namespaces if
+    /// that is empty.
     pub fn path(self, namespace: &str) -> String {
         let version = self.api_version();
         let plural = self.plural();
@@ -167,7 +171,8 @@ impl ObjectKey {
         format!("{}/{}", self.kind.path(&self.namespace), self.name)
     }
 
-    /// Returns the document name by which `[[config.allow]]` refers to this Kubernetes object, such as `k8s/shop/httproute/orders`.
+    /// Returns the document name by which `[[config.allow]]` refers to this Kubernetes object, such
+    /// as `k8s/shop/httproute/orders`.
     pub fn document(&self) -> String {
         format!(
             "k8s/{}/{}/{}",
@@ -185,8 +190,9 @@ impl ObjectKey {
         }
     }
 
-    /// Returns the name of a route, service or the like that is made from this Kubernetes object, such as `k8s.shop.httproute.orders_0`. No
-    /// two objects have the same, because the names of objects have no `_`, and those of namespaces no dot.
+    /// Returns the name of a route, service or the like that is made from this Kubernetes object,
+    /// such as `k8s.shop.httproute.orders_0`. No two objects have the same, because the names of
+    /// objects have no `_`, and those of namespaces no dot.
     pub fn part_name(&self, suffix: &str) -> String {
         let name = format!(
             "{OBJECT_PREFIX}{}.{}.{}_{suffix}",
@@ -216,7 +222,8 @@ impl fmt::Display for ObjectKey {
 }
 
 impl SourceLocation {
-    /// Returns the Kubernetes object that the configuration at this location was translated from, such as `HTTPRoute shop/orders`.
+    /// Returns the Kubernetes object that the configuration at this location was translated from,
+    /// such as `HTTPRoute shop/orders`.
     pub fn object(&self) -> Option<String> {
         self.object_key().map(|key| key.to_string())
     }
@@ -269,7 +276,8 @@ impl WatchedObjects {
     }
 }
 
-/// Returns the key of the ConfigMap that records host owners. `None` if hosts are shared, or the node does not know its namespace.
+/// Returns the key of the ConfigMap that records host owners. `None` if hosts are shared, or the
+/// node does not know its namespace.
 pub fn host_owners_key(settings: &ObjectSettings) -> Option<ObjectKey> {
     let class = settings
         .gateway

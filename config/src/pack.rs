@@ -1,5 +1,5 @@
-//! Packs a configuration file into a document for the cluster to store: collects its includes and the public files that it names, and
-//! blanks out per-node sections such as `[listen]`.
+//! Packs a configuration file into a document for the cluster to store: collects its includes and
+//! the public files that it names, and blanks out per-node sections such as `[listen]`.
 
 mod proto_imports;
 
@@ -23,7 +23,8 @@ use std::{
 };
 use toml::de::{DeTable, DeValue};
 
-/// The error codes that keep a configuration file from being packed for storage in the cluster. The receiving node reports all others.
+/// The error codes that keep a configuration file from being packed for storage in the cluster. The
+/// receiving node reports all others.
 const FAILURES: [&str; 4] = [
     codes::UNREADABLE_FILE,
     codes::OUTSIDE_DOCUMENT,
@@ -31,16 +32,19 @@ const FAILURES: [&str; 4] = [
     codes::BAD_DOCUMENT,
 ];
 
-/// A configuration file bundled with its includes and public files, ready to be sent to the cluster as a document.
+/// A configuration file bundled with its includes and public files, ready to be sent to the cluster
+/// as a document.
 #[derive(Debug)]
 pub struct PackedDocument {
     pub content: DocumentContent,
-    /// The per-node sections, such as `[listen]`, that were left out of the packed files. Their lines are blank there.
+    /// The per-node sections, such as `[listen]`, that were left out of the packed files. Their
+    /// lines are blank there.
     pub skipped: Vec<String>,
 }
 
-/// Bundles a configuration file with its includes and the non-secret files that it names, to be stored in the cluster as a document. This
-/// needs no other document, no secret and no running node.
+/// Bundles a configuration file with its includes and the non-secret files that it names, to be
+/// stored in the cluster as a document. This needs no other document, no secret and no running
+/// node.
 pub fn pack_document(
     path: &Path,
     source: &dyn ConfigSource,
@@ -66,7 +70,8 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
     };
     let mut skipped = BTreeSet::new();
     for (file, (path, text)) in (0..).zip(packer.r.texts.sources()) {
-        // The text of a file that is not UTF-8 has replacement characters, which would hide the mistake from the node.
+        // The text of a file that is not UTF-8 has replacement characters, which would hide the
+        // mistake from the node.
         let Some(content) = main_content.take().or_else(|| source.read(&path).ok()) else {
             continue;
         };
@@ -162,8 +167,8 @@ impl Packer<'_> {
         }
     }
 
-    /// Adds the files that `.proto` files import, searching as the node does: in `include`, then next to the files. An import that is not
-    /// found may be built in, or on the node.
+    /// Adds the files that `.proto` files import, searching as the node does: in `include`, then
+    /// next to the files. An import that is not found may be built in, or on the node.
     fn add_imports(&mut self, grpc: &Spanned<GrpcTable>, relative: &BTreeSet<&Path>) {
         let listed = grpc
             .proto
@@ -244,7 +249,8 @@ impl Packer<'_> {
             .or_insert_with(|| content.into());
     }
 
-    /// Returns the path of a file within the configuration document being packed, or reports that the file is outside it.
+    /// Returns the path of a file within the configuration document being packed, or reports that
+    /// the file is outside it.
     fn name(&mut self, path: &Path, at: Span) -> Option<String> {
         let name = path
             .strip_prefix(self.directory)
@@ -272,7 +278,8 @@ impl Packer<'_> {
     }
 }
 
-/// Whether a file has a private key in PEM, or is a key set with a private or symmetric key (RFC 7518, section 6).
+/// Whether a file has a private key in PEM, or is a key set with a private or symmetric key (RFC
+/// 7518, section 6).
 fn has_private_key(content: &[u8]) -> bool {
     let text = String::from_utf8_lossy(content);
     let is_pem = text.split("-----BEGIN ").skip(1).any(|rest| {
@@ -289,8 +296,8 @@ fn has_private_key(content: &[u8]) -> bool {
             .is_some_and(|keys| keys.iter().any(is_private))
 }
 
-/// Blanks the lines of per-node sections such as `[listen]`, so that all other lines keep their numbers. Returns `None` if there are no
-/// such sections, or if the text is not TOML.
+/// Blanks the lines of per-node sections such as `[listen]`, so that all other lines keep their
+/// numbers. Returns `None` if there are no such sections, or if the text is not TOML.
 fn without_node_sections(text: &str, skipped: &mut BTreeSet<&'static str>) -> Option<String> {
     let table = DeTable::parse(text).ok()?.into_inner();
     let mut ranges = Vec::new();

@@ -11,8 +11,8 @@ pub struct PathPattern {
     pub segments: Vec<PathSegment>,
     /// The pattern's final `**` or `{name=**}`, which matches the rest of a path.
     pub catch_all: Option<CatchAll>,
-    /// For a pattern that ends in `TEXT*`: the text with which the rest of the path has to begin after its slash. Set only together with
-    /// `catch_all`.
+    /// For a pattern that ends in `TEXT*`: the text with which the rest of the path has to begin
+    /// after its slash. Set only together with `catch_all`.
     pub rest_begins: Option<Arc<str>>,
     /// Further captures: the named groups of the route's `path_regex`.
     pub groups: Option<Arc<PathGroups>>,
@@ -29,8 +29,9 @@ pub enum PathSegment {
 pub struct CatchAll(pub Arc<str>);
 
 impl PathPattern {
-    /// Returns the value of a capture in a path that the pattern matches: one segment, for `{name=**}` the rest without the slash before
-    /// it, for `TEXT{name=*}` what follows the text, or the text of a group.
+    /// Returns the value of a capture in a path that the pattern matches: one segment, for
+    /// `{name=**}` the rest without the slash before it, for `TEXT{name=*}` what follows the text,
+    /// or the text of a group.
     pub fn capture<'a>(&self, path: &'a str, name: &str) -> Option<&'a str> {
         let mut left = path.strip_prefix('/');
         for segment in &self.segments {

@@ -1,7 +1,8 @@
-//! Parses strings with a syntax of their own: the match of a route, keys, inline limits, and templates.
+//! Parses strings with a syntax of their own: the match of a route, keys, inline limits, and
+//! templates.
 //!
-//! Requests are normalised before they are matched, and literals here are normalised in the same way. A literal that no normalised request
-//! can contain is an error.
+//! Requests are normalised before they are matched, and literals here are normalised in the same
+//! way. A literal that no normalised request can contain is an error.
 
 mod limit;
 mod lookalikes;
@@ -187,7 +188,8 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
     Ok(pattern(name.into()))
 }
 
-/// Returns whether a text is an IPv4 address or a host name in lower case (RFC 1123, with underscores, which occur in practice).
+/// Returns whether a text is an IPv4 address or a host name in lower case (RFC 1123, with
+/// underscores, which occur in practice).
 pub fn is_host(name: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
@@ -205,7 +207,8 @@ mod tests {
     use super::*;
     use crate::names::route_id_from_match;
 
-    /// Asserts the result of parsing a route's `match`. `expected` is the parsed match, or the error code with the text that it refers to.
+    /// Asserts the result of parsing a route's `match`. `expected` is the parsed match, or the
+    /// error code with the text that it refers to.
     fn check(text: &str, expected: &str) {
         let found = match parse_match(text) {
             Ok(parsed) => describe(&parsed),

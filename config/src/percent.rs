@@ -19,7 +19,8 @@ pub fn decode_strictly(text: &str) -> Option<String> {
     is_complete.then(|| String::from_utf8(decode(text.as_bytes()).into_owned()).ok())?
 }
 
-/// Decodes a name or value of a query or form, where `+` is a space and `%2B` a plus (WHATWG URL, 5.1).
+/// Decodes a name or value of a query or form, where `+` is a space and `%2B` a plus (WHATWG URL,
+/// 5.1).
 pub fn decode_form(text: &str) -> impl Iterator<Item = u8> {
     let mut rest = text.as_bytes();
     std::iter::from_fn(move || {
@@ -43,7 +44,8 @@ pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// The byte that an escape stands for, if the text after a percent sign begins with two hexadecimal digits.
+/// The byte that an escape stands for, if the text after a percent sign begins with two hexadecimal
+/// digits.
 #[inline]
 pub fn escaped_byte(after_sign: &[u8]) -> Option<u8> {
     let [high, low] = *after_sign.first_chunk()?;

@@ -1,7 +1,8 @@
-//! Configuration errors and warnings (problems), each with its location, a message, and a hint on how to correct it.
+//! Configuration errors and warnings (problems), each with its location, a message, and a hint on
+//! how to correct it.
 //!
-//! A problem contains the line that it refers to, so that it can be shown after the file has changed: on a terminal
-//! ([`ConfigProblem::render`]) or in an editor ([`ConfigProblem::to_json`]).
+//! A problem contains the line that it refers to, so that it can be shown after the file has
+//! changed: on a terminal ([`ConfigProblem::render`]) or in an editor ([`ConfigProblem::to_json`]).
 
 pub mod codes;
 mod invisible_characters;
@@ -34,7 +35,8 @@ pub struct ConfigProblem {
     pub message: String,
     /// How to correct the problem.
     pub help: Option<String>,
-    /// Other source locations involved in the configuration problem, such as the first of two definitions.
+    /// Other source locations involved in the configuration problem, such as the first of two
+    /// definitions.
     pub also: Vec<SourceLocation>,
     /// The source line at `place`, with secrets masked. Empty if there is none.
     pub line: String,
@@ -93,8 +95,9 @@ impl ConfigProblem {
         )
     }
 
-    /// Returns this warning as an error if a proposed configuration must not introduce it, although a running one may have it. That applies
-    /// to a route that evades access rules which `[defaults]` has locked.
+    /// Returns this warning as an error if a proposed configuration must not introduce it, although
+    /// a running one may have it. That applies to a route that evades access rules which
+    /// `[defaults]` has locked.
     pub fn as_error_of_draft(&self) -> Option<Self> {
         (self.code == codes::EVADED_LOCK).then(|| Self {
             severity: Severity::Error,
@@ -118,7 +121,8 @@ impl ConfigProblem {
         }
     }
 
-    /// Creates an error that a comparison of two configurations has found. It is reported at `place`, with `other` as a related location.
+    /// Creates an error that a comparison of two configurations has found. It is reported at
+    /// `place`, with `other` as a related location.
     pub(crate) fn error_beside(
         code: &'static str,
         place: SourceLocation,
@@ -162,7 +166,8 @@ impl ConfigProblem {
         first.unwrap_or_default() + &more.unwrap_or_default()
     }
 
-    /// Formats the problem for a terminal: place and message, the line with the part underlined, and the correction.
+    /// Formats the problem for a terminal: place and message, the line with the part underlined,
+    /// and the correction.
     pub fn render(&self) -> String {
         let mut text = format!("{}  {} {}\n", self.place, self.code, self.message);
         let also: Vec<String> = self
@@ -204,7 +209,8 @@ impl ConfigProblem {
         text
     }
 
-    /// Returns a diagnostic of the Language Server Protocol 3.17, with the path of the file as `uri`.
+    /// Returns a diagnostic of the Language Server Protocol 3.17, with the path of the file as
+    /// `uri`.
     pub fn to_json(&self) -> Value {
         let start = self.place.column as usize - 1;
         let wide = |characters: usize| {
@@ -214,7 +220,8 @@ impl ConfigProblem {
                 .map(char::len_utf16)
                 .sum::<usize>()
         };
-        // A problem can lie after the end of the line, such as a missing bracket. There are no characters to measure there.
+        // A problem can lie after the end of the line, such as a missing bracket. There are no
+        // characters to measure there.
         let beyond =
             (start + self.length as usize).saturating_sub(self.line.chars().count().max(start));
         let end = wide(start + self.length as usize).max(wide(start))
@@ -267,7 +274,8 @@ impl fmt::Display for SourceLocation {
     }
 }
 
-/// A configuration error or warning whose locations are still byte ranges, as used while files are being read.
+/// A configuration error or warning whose locations are still byte ranges, as used while files are
+/// being read.
 #[derive(Clone, Debug)]
 pub(crate) struct SpannedProblem {
     severity: Severity,
@@ -276,7 +284,8 @@ pub(crate) struct SpannedProblem {
     message: String,
     help: Option<String>,
     also: Vec<Span>,
-    /// The location and source line of the problem, if it is in another file that the configuration names at `at`.
+    /// The location and source line of the problem, if it is in another file that the configuration
+    /// names at `at`.
     in_file: Option<Box<(SourceLocation, String)>>,
 }
 
@@ -297,8 +306,9 @@ impl SpannedProblem {
         self
     }
 
-    /// Reduces a configuration problem to its code and location if it is about a value from an environment variable or a local file.
-    /// Otherwise a read-only operator could learn a secret by having a proposed configuration checked that refers to it at any key.
+    /// Reduces a configuration problem to its code and location if it is about a value from an
+    /// environment variable or a local file. Otherwise a read-only operator could learn a secret by
+    /// having a proposed configuration checked that refers to it at any key.
     fn withhold_external_value(&mut self, texts: &SourceTexts) {
         let mut places = [&self.at].into_iter().chain(&self.also);
         if !places.any(|at| texts.document_of(at.file).is_some() && texts.is_external(*at)) {
@@ -350,7 +360,8 @@ impl ProblemList {
         self.push(Severity::Warning, code, at, message.into())
     }
 
-    /// Reports a mistake in `text`, the content of a file that the configuration refers to at the span `at`.
+    /// Reports a mistake in `text`, the content of a file that the configuration refers to at the
+    /// span `at`.
     pub(crate) fn error_in_file(
         &mut self,
         code: &'static str,
@@ -397,7 +408,8 @@ impl ProblemList {
         self.all.last_mut().expect("a problem was just pushed")
     }
 
-    /// Number of errors. Comparing it before and after reading a value shows whether the value has errors.
+    /// Number of errors. Comparing it before and after reading a value shows whether the value has
+    /// errors.
     pub(crate) fn errors(&self) -> usize {
         self.errors
     }
@@ -430,8 +442,8 @@ impl ProblemList {
             .count();
     }
 
-    /// Swaps each configuration problem's main source location with a related one, if only the related one meets `is_preferred`. Returns
-    /// whether any was swapped.
+    /// Swaps each configuration problem's main source location with a related one, if only the
+    /// related one meets `is_preferred`. Returns whether any was swapped.
     pub(crate) fn prefer_places(&mut self, is_preferred: impl Fn(Span) -> bool) -> bool {
         let mut has_moved = false;
         for problem in self
@@ -462,8 +474,9 @@ impl ProblemList {
         self.all.extend_from_slice(problems);
     }
 
-    /// Among the configuration problems from index `from` on, removes the warnings whose location and code are in `earlier`, whatever their
-    /// message. Adds the locations and codes of the remaining ones to `earlier`.
+    /// Among the configuration problems from index `from` on, removes the warnings whose location
+    /// and code are in `earlier`, whatever their message. Adds the locations and codes of the
+    /// remaining ones to `earlier`.
     pub(crate) fn drop_repeated_warnings(
         &mut self,
         from: usize,
@@ -477,7 +490,8 @@ impl ProblemList {
         self.all.append(&mut new);
     }
 
-    /// Returns the problems in the order of files and places. Each is there once, although a mistake in `[defaults]` is found at each route.
+    /// Returns the problems in the order of files and places. Each is there once, although a
+    /// mistake in `[defaults]` is found at each route.
     pub fn into_problems(mut self, texts: &SourceTexts) -> Vec<ConfigProblem> {
         self.all.sort_by_cached_key(|problem| {
             (texts.order(problem.at.file), problem.at, problem.severity)

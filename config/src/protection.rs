@@ -1,7 +1,8 @@
-//! Collects all access restrictions of a route in one value, and decides whether one such value is at least as strict as another.
+//! Collects all access restrictions of a route in one value, and decides whether one such value is
+//! at least as strict as another.
 //!
-//! This comparison is used for `--allow-open`, narrower routes, locked settings, files with another name, and configuration documents that
-//! a node cannot serve.
+//! This comparison is used for `--allow-open`, narrower routes, locked settings, files with another
+//! name, and configuration documents that a node cannot serve.
 
 use crate::{
     AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth,
@@ -23,9 +24,11 @@ pub struct Protection<'r> {
     conditions: &'r [Arc<Expression>],
     of_defaults: usize,
     processors: &'r [Arc<str>],
-    /// The definitions of the route's external processors. If they are not given, comparisons treat processors with the same name as equal.
+    /// The definitions of the route's external processors. If they are not given, comparisons treat
+    /// processors with the same name as equal.
     definitions: &'r [ProcessorWithRoute],
-    /// The listeners of the node, if they are given, and the names of those to which the route is limited.
+    /// The listeners of the node, if they are given, and the names of those to which the route is
+    /// limited.
     listeners: &'r [Arc<ListenerConfig>],
     listens_on: &'r [ListenerName],
     refuses_all: bool,
@@ -74,8 +77,9 @@ pub enum Guard {
 }
 
 impl Route {
-    /// Returns the settings that restrict access to this route. Structs are destructured without `..`, so that a new field does not compile
-    /// until someone decides whether it restricts access.
+    /// Returns the settings that restrict access to this route. Structs are destructured without
+    /// `..`, so that a new field does not compile until someone decides whether it restricts
+    /// access.
     pub fn protection(&self) -> Protection<'_> {
         let Self {
             providers,
@@ -191,8 +195,8 @@ impl Route {
 }
 
 impl<'r> Protection<'r> {
-    /// Adds the definitions of external processors, so that comparing the access restrictions of two routes also compares processor
-    /// settings, such as `mode`.
+    /// Adds the definitions of external processors, so that comparing the access restrictions of
+    /// two routes also compares processor settings, such as `mode`.
     pub fn with_processors(self, definitions: &'r [ProcessorWithRoute]) -> Self {
         Self {
             definitions,
@@ -205,7 +209,8 @@ impl<'r> Protection<'r> {
         Self { listeners, ..self }
     }
 
-    /// Returns the route's listeners that take client certificates, each with whether it has a revocation list.
+    /// Returns the route's listeners that take client certificates, each with whether it has a
+    /// revocation list.
     fn revocation_checks(self) -> impl Iterator<Item = (&'r ListenerName, bool)> {
         let own = self.listeners.iter().filter(move |listener| {
             self.listens_on.is_empty() || self.listens_on.contains(&listener.name)
@@ -221,7 +226,8 @@ impl<'r> Protection<'r> {
         self.revocation_checks().any(|(_, has_list)| has_list)
     }
 
-    /// Returns the protection that these access and network rules of `[defaults]` give, whichever providers callers use.
+    /// Returns the protection that these access and network rules of `[defaults]` give, whichever
+    /// providers callers use.
     pub(crate) fn of_defaults(access: &'r AccessRules, networks: &'r NetworkRules) -> Self {
         Self {
             providers: &[],
@@ -253,8 +259,8 @@ impl<'r> Protection<'r> {
         self.lacks_of(other).next().is_none()
     }
 
-    /// Returns the kinds of access restriction by which `other` may refuse a request that `self` admits. A restriction that cannot be
-    /// compared is included.
+    /// Returns the kinds of access restriction by which `other` may refuse a request that `self`
+    /// admits. A restriction that cannot be compared is included.
     pub fn lacks_of(self, other: Self) -> impl Iterator<Item = Guard> {
         use Guard::{
             Account, Allow, Claims, Conditions, Credentials, Deny, Operations, OwnPath, Processors,
@@ -285,7 +291,8 @@ impl<'r> Protection<'r> {
             .filter(move |guard| !self.refuses_all && !is_kept(*guard))
     }
 
-    /// Returns the checks that a caller passes one after the other: those of the route, then those of its operation.
+    /// Returns the checks that a caller passes one after the other: those of the route, then those
+    /// of its operation.
     fn stages(self) -> impl Iterator<Item = Self> {
         self.of_route
             .map(|route| Self {
@@ -424,13 +431,14 @@ impl<'r> Protection<'r> {
             || self.asks_credentials && NetworkRules::leave_out_internet(&self.access.exempt)
     }
 
-    /// Whether the route refuses a caller from the internet that has no credential, even without its CEL conditions.
+    /// Whether the route refuses a caller from the internet that has no credential, even without
+    /// its CEL conditions.
     pub(crate) fn keeps_strangers_out(self) -> bool {
         self.needs_credentials() || self.is_restricted()
     }
 
-    /// Whether the route restricts access by credentials, by networks, or by CEL conditions of its own. The manual calls such a route
-    /// protected.
+    /// Whether the route restricts access by credentials, by networks, or by CEL conditions of its
+    /// own. The manual calls such a route protected.
     pub fn is_protected(self) -> bool {
         self.keeps_strangers_out() || !self.own_conditions().is_empty()
     }
@@ -439,9 +447,10 @@ impl<'r> Protection<'r> {
         &self.conditions[self.of_defaults..]
     }
 
-    /// Whether these access restrictions are so much weaker than `was` that the route may be open to every caller. Such a change needs
-    /// `--allow-open`; other weakening gets a warning. With `is_same_route`, a CEL condition of `was` counts as kept if the route's
-    /// conditions still read the same request values; otherwise it has to be kept word for word.
+    /// Whether these access restrictions are so much weaker than `was` that the route may be open
+    /// to every caller. Such a change needs `--allow-open`; other weakening gets a warning. With
+    /// `is_same_route`, a CEL condition of `was` counts as kept if the route's conditions still
+    /// read the same request values; otherwise it has to be kept word for word.
     pub(crate) fn opens(self, was: Self, is_same_route: bool) -> bool {
         let reads = |condition: &Arc<Expression>| {
             let own = || self.own_conditions().iter().flat_map(|own| own.reads());
@@ -461,8 +470,8 @@ impl<'r> Protection<'r> {
 }
 
 impl OperationList<'_> {
-    /// Whether each request that this list serves is served by `other`, as the same operation. The rules of the single operations are
-    /// compared on their own.
+    /// Whether each request that this list serves is served by `other`, as the same operation. The
+    /// rules of the single operations are compared on their own.
     fn is_within(self, other: Self) -> bool {
         fn listed(list: &RouteOperations) -> impl Iterator<Item = (&http::Method, &str)> {
             list.routes
@@ -504,7 +513,8 @@ fn is_as_strict(own: &ProcessorConfig, wanted: &ProcessorConfig) -> bool {
         && (*failure == ProcessorFailure::Refuse || *failure == wanted.failure)
 }
 
-/// Whether every caller that has the values (such as scopes or roles) required by `own` also has those required by `wanted`.
+/// Whether every caller that has the values (such as scopes or roles) required by `own` also has
+/// those required by `wanted`.
 fn implies(own: &RequiredValues, wanted: &RequiredValues) -> bool {
     let is_met = |has: &[Arc<str>]| wanted.is_met(|value| has.iter().any(|own| **own == *value));
     (own.is_whole || !wanted.is_whole)

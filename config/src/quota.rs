@@ -1,4 +1,5 @@
-//! Quotas such as `100000/month`, and their calendar windows, which follow the local time of a time zone.
+//! Quotas such as `100000/month`, and their calendar windows, which follow the local time of a time
+//! zone.
 
 use crate::{UnitError, unix_seconds};
 use jiff::{Timestamp, ToSpan, civil::Date};
@@ -18,7 +19,8 @@ pub struct Quota {
     pub window: QuotaWindow,
 }
 
-/// A calendar window, which begins with each minute or hour of the clock, or at midnight: of each day, each Monday, or the first of each month.
+/// A calendar window, which begins with each minute or hour of the clock, or at midnight: of each
+/// day, each Monday, or the first of each month.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, strum::Display, EnumString)]
 #[strum(serialize_all = "snake_case")]
 pub enum QuotaWindow {
@@ -33,10 +35,12 @@ pub enum QuotaWindow {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TimeZone(jiff::tz::TimeZone);
 
-/// The largest quota: above any real one, and small enough for the limiter to count within any window.
+/// The largest quota: above any real one, and small enough for the limiter to count within any
+/// window.
 const QUOTA_MAX: u64 = 100_000_000_000;
 
-/// Range of times, in seconds since 1970, that the calendar supports. Other times are clamped to it.
+/// Range of times, in seconds since 1970, that the calendar supports. Other times are clamped to
+/// it.
 const SECONDS_RANGE: Range<i64> = 0..253_000_000_000;
 
 impl Quota {

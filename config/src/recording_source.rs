@@ -1,5 +1,5 @@
-//! Records the files and environment variables that a configuration reads, so that what was built from them can be reused while they stay
-//! the same.
+//! Records the files and environment variables that a configuration reads, so that what was built
+//! from them can be reused while they stay the same.
 
 use crate::ConfigSource;
 use std::{
@@ -10,7 +10,8 @@ use std::{
     sync::Arc,
 };
 
-/// The files and variables that were read from a configuration source, with their values. These may be secrets, so there is no `Debug`.
+/// The files and variables that were read from a configuration source, with their values. These may
+/// be secrets, so there is no `Debug`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct ExternalInputs(BTreeMap<Question, Answer>);
 
@@ -44,12 +45,13 @@ impl ExternalInputs {
     }
 }
 
-/// A source of files and environment variables for one build of the configuration. It reads each once, so that all configuration documents
-/// that name a file see the same content.
+/// A source of files and environment variables for one build of the configuration. It reads each
+/// once, so that all configuration documents that name a file see the same content.
 pub(crate) struct RecordingSource<'s> {
     source: &'s dyn ConfigSource,
     answers: RefCell<ExternalInputs>,
-    /// The files and environment variables that were read since the last [`take_inputs`](Self::take_inputs).
+    /// The files and environment variables that were read since the last
+    /// [`take_inputs`](Self::take_inputs).
     asked: RefCell<ExternalInputs>,
 }
 
@@ -62,8 +64,9 @@ impl<'s> RecordingSource<'s> {
         }
     }
 
-    /// Creates a configuration source that returns the file contents and environment variables recorded in `earlier`, even if they have
-    /// changed since. Everything else is read from `source`.
+    /// Creates a configuration source that returns the file contents and environment variables
+    /// recorded in `earlier`, even if they have changed since. Everything else is read from
+    /// `source`.
     pub(crate) fn repeating(earlier: ExternalInputs, source: &'s dyn ConfigSource) -> Self {
         Self {
             answers: RefCell::new(earlier),

@@ -6,7 +6,8 @@ use strum::{EnumCount, EnumString, IntoStaticStr, VariantArray, VariantNames};
 /// Before the name of a cookie or query parameter, this makes it match in any letter case.
 pub const ANY_CASE: &str = "(?i)";
 
-/// Whether a cookie or query parameter with the decoded name `sent` is the one that the configuration calls `name`.
+/// Whether a cookie or query parameter with the decoded name `sent` is the one that the
+/// configuration calls `name`.
 #[inline]
 pub fn is_named<I: Iterator<Item = u8>>(sent: impl Fn() -> I, name: &str) -> bool {
     let lower = |byte: u8| byte.to_ascii_lowercase();
@@ -53,7 +54,8 @@ pub enum CertificateField {
 }
 
 impl CertificateField {
-    /// Returns the client certificate field's name in a placeholder, such as `subject` in `{cert.subject}`.
+    /// Returns the client certificate field's name in a placeholder, such as `subject` in
+    /// `{cert.subject}`.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -83,7 +85,8 @@ pub enum RequestVariable {
     RequestId,
     Host,
     Route,
-    /// The id of the caller's API key, the subject of its token, or the fingerprint of its certificate.
+    /// The id of the caller's API key, the subject of its token, or the fingerprint of its
+    /// certificate.
     Key,
     Scheme,
     /// The port of the listener that received the request.
@@ -96,7 +99,8 @@ pub enum RequestVariable {
 }
 
 impl RequestVariable {
-    /// Whether a named group of `path_regex` may have this variable's name, and then overrides the variable.
+    /// Whether a named group of `path_regex` may have this variable's name, and then overrides the
+    /// variable.
     pub(crate) fn yields_to_groups(self) -> bool {
         matches!(
             self,

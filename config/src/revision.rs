@@ -10,14 +10,15 @@ use std::{hash::Hasher, sync::Arc};
 pub struct Revision(pub Arc<str>);
 
 impl Revision {
-    /// Computes a revision from configuration texts, independent of their order. Secrets and certificates must not be included: they differ
-    /// between nodes, and revisions are public.
+    /// Computes a revision from configuration texts, independent of their order. Secrets and
+    /// certificates must not be included: they differ between nodes, and revisions are public.
     pub(crate) fn from_texts<'a>(texts: impl Iterator<Item = &'a str>) -> Self {
         Self::from_hashes(texts.map(|text| fnv(text.as_bytes())).collect())
     }
 
-    /// Computes a configuration revision from the hashes of its documents. Their source text is hashed, because the configuration built
-    /// from it differs between nodes in file paths and the values of environment variables.
+    /// Computes a configuration revision from the hashes of its documents. Their source text is
+    /// hashed, because the configuration built from it differs between nodes in file paths and the
+    /// values of environment variables.
     pub(crate) fn from_hashes(mut hashes: Vec<u64>) -> Self {
         hashes.sort();
         Self::from_sorted_hashes(&hashes)

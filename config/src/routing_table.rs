@@ -1,11 +1,15 @@
-//! Finds the route for a request. The precedence is that of the Kubernetes Gateway API and does not depend on the order in the file.
+//! Finds the route for a request. The precedence is that of the Kubernetes Gateway API and does not
+//! depend on the order in the file.
 //!
-//! It compares the host (exact, the longest `*.NAME`, the longest `NAME.*`, any), the path segment by segment from the left (literal,
-//! capture, the longest `TEXT*`, catch-all), whether a method is named, the number of header predicates, the number of query predicates, `path_regex`, and `priority`.
+//! It compares the host (exact, the longest `*.NAME`, the longest `NAME.*`, any), the path segment
+//! by segment from the left (literal, capture, the longest `TEXT*`, catch-all), whether a method is
+//! named, the number of header predicates, the number of query predicates, `path_regex`, and
+//! `priority`.
 //!
-//! Each host that routes name has a tree of path segments. A search visits the routes in order of precedence: [`RoutingTable::find`] stops
-//! at the first that matches, [`RoutingTable::find_with_alternatives`] visits all. The cost depends on the path of the request, not on the
-//! number of routes.
+//! Each host that routes name has a tree of path segments. A search visits the routes in order of
+//! precedence: [`RoutingTable::find`] stops at the first that matches,
+//! [`RoutingTable::find_with_alternatives`] visits all. The cost depends on the path of the
+//! request, not on the number of routes.
 
 mod condition;
 mod letter_case;
@@ -47,11 +51,13 @@ pub struct RoutingRequest<'a> {
     pub headers: &'a HeaderMap,
     /// Whether the caller used https, to this node or to the first trusted proxy.
     pub https: bool,
-    /// Whether the listener serves this request only with routes that name it. Set for http requests to a listener with `redirect`.
+    /// Whether the listener serves this request only with routes that name it. Set for http
+    /// requests to a listener with `redirect`.
     pub explicit_listener_only: bool,
 }
 
-/// Receives the reason for each route that was tried and did not match a request. `()` ignores them at no cost.
+/// Receives the reason for each route that was tried and did not match a request. `()` ignores them
+/// at no cost.
 pub trait MismatchObserver {
     fn on_mismatch(&mut self, _route: &Arc<Route>, _mismatch: RouteMismatch) {}
 }
@@ -76,20 +82,24 @@ pub enum RouteMismatch {
     PathRegex,
     /// The route is case-sensitive, and its path differs from the request's only in letter case.
     Case,
-    /// The route is skipped because a more specific, case-sensitive route has the request's path in another letter case.
+    /// The route is skipped because a more specific, case-sensitive route has the request's path in
+    /// another letter case.
     CaseOfOther,
 }
 
-/// All routes of a configuration, indexed so that a lookup finds the matching route with the highest precedence first.
+/// All routes of a configuration, indexed so that a lookup finds the matching route with the
+/// highest precedence first.
 #[derive(Default)]
 pub struct RoutingTable {
     routes: Vec<Arc<Route>>,
-    /// The index for finding routes. Routing tables of successive configurations share it as long as the routes keep their ids and matches.
+    /// The index for finding routes. Routing tables of successive configurations share it as long
+    /// as the routes keep their ids and matches.
     index: Arc<TableIndex>,
     unrouted: UnroutedAnswers,
 }
 
-/// The lookup index of a routing table, which finds positions in the list of routes by id, or by host and path.
+/// The lookup index of a routing table, which finds positions in the list of routes by id, or by
+/// host and path.
 #[derive(Default)]
 struct TableIndex {
     /// The position of each route in the table, by `Route::index`.
@@ -105,7 +115,8 @@ struct TableIndex {
     mixed_case: Option<MixedCase>,
 }
 
-/// The error pages and header edits that `[defaults]` sets for responses to requests that match no route.
+/// The error pages and header edits that `[defaults]` sets for responses to requests that match no
+/// route.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnroutedAnswers {
     pub(crate) errors: Option<Arc<ErrorPages>>,
@@ -150,7 +161,8 @@ impl TableIndex {
         index
     }
 
-    /// Returns the path trees of the host patterns `NAME.*` that match `host`, the longest pattern first.
+    /// Returns the path trees of the host patterns `NAME.*` that match `host`, the longest pattern
+    /// first.
     fn leading_of<'i>(&'i self, host: &str) -> impl Iterator<Item = &'i Trie> {
         host.rmatch_indices('.')
             .filter_map(move |(at, _)| self.leading.get(&host[..at]))
@@ -167,8 +179,8 @@ impl RoutingTable {
         }
     }
 
-    /// Returns a routing table with `routes` and this table's responses to unrouted requests. Reuses the lookup index of `similar` if the
-    /// ids and matches are the same.
+    /// Returns a routing table with `routes` and this table's responses to unrouted requests.
+    /// Reuses the lookup index of `similar` if the ids and matches are the same.
     pub fn with_routes(&self, routes: Vec<Arc<Route>>, similar: &Self) -> Self {
         let is_found_alike = |(a, b): (&Arc<Route>, &Arc<Route>)| {
             let are_alike = |a: &RouteMatcher, b: &RouteMatcher| {
@@ -189,7 +201,8 @@ impl RoutingTable {
         Self::new(routes, self.unrouted.clone())
     }
 
-    /// Whether both routing tables use the same lookup index, because one was made from the other without rebuilding it.
+    /// Whether both routing tables use the same lookup index, because one was made from the other
+    /// without rebuilding it.
     pub fn shares_index_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.index, &other.index)
     }
@@ -200,8 +213,9 @@ impl RoutingTable {
         self.index.positions[route.index] as usize
     }
 
-    /// Returns the position in this routing table of the route with the same `Route::index` as `route`, which is from another table. Routes
-    /// keep their index across configuration changes, so that is often the same route.
+    /// Returns the position in this routing table of the route with the same `Route::index` as
+    /// `route`, which is from another table. Routes keep their index across configuration changes,
+    /// so that is often the same route.
     pub fn position_of_slot(&self, route: &Route) -> Option<usize> {
         self.index
             .positions
@@ -209,15 +223,16 @@ impl RoutingTable {
             .map(|position| *position as usize)
     }
 
-    /// Whether route `a` takes precedence over route `b` for a request that both match. Both must be in this table.
+    /// Whether route `a` takes precedence over route `b` for a request that both match. Both must
+    /// be in this table.
     pub(crate) fn precedes(&self, a: &Route, b: &Route) -> bool {
         precedence_order(&a.matcher, &b.matcher)
             .then_with(|| self.position_of_slot(a).cmp(&self.position_of_slot(b)))
             .is_lt()
     }
 
-    /// Returns the routes with the same host and path pattern as `matcher`, ignoring capture names. Only these can be ambiguous with it.
-    /// `None` if the table cannot tell.
+    /// Returns the routes with the same host and path pattern as `matcher`, ignoring capture names.
+    /// Only these can be ambiguous with it. `None` if the table cannot tell.
     pub(crate) fn with_shape_of(
         &self,
         matcher: &RouteMatcher,
@@ -302,8 +317,8 @@ impl RoutingTable {
         self.index.ids.get(id).map(|index| &self.routes[*index])
     }
 
-    /// Returns the route for a request. Does not allocate, except to decode a query for a regular expression, and for a path with
-    /// capitals if a route ignores case.
+    /// Returns the route for a request. Does not allocate, except to decode a query for a regular
+    /// expression, and for a path with capitals if a route ignores case.
     pub fn find<'a>(
         &'a self,
         request: &RoutingRequest<'_>,
@@ -352,7 +367,8 @@ impl RoutingTable {
         found
     }
 
-    /// Whether `is_wanted` holds for any route that matches this host and path, whatever its other conditions are.
+    /// Whether `is_wanted` holds for any route that matches this host and path, whatever its other
+    /// conditions are.
     pub fn any_for_path(&self, host: &str, path: &str, is_wanted: impl Fn(&Route) -> bool) -> bool {
         self.walk_trees(host, &self.searched(path), &mut |route| {
             if is_wanted(route) {
@@ -364,8 +380,8 @@ impl RoutingTable {
         .is_break()
     }
 
-    /// Whether the choice of route for this host can depend on what follows `prefix` in the path. `prefix` is whole segments without a
-    /// trailing slash, and may be empty.
+    /// Whether the choice of route for this host can depend on what follows `prefix` in the path.
+    /// `prefix` is whole segments without a trailing slash, and may be empty.
     pub fn depends_on_rest(&self, mut host: &str, prefix: &str) -> bool {
         let prefix = self.searched(prefix);
         let depends = |trie: &Trie| trie.depends_on_rest(&self.routes, 0, prefix.strip_prefix('/'));
@@ -379,8 +395,9 @@ impl RoutingTable {
         found
     }
 
-    /// Returns the same route as [`find`](Self::find), and all other routes that match the request with the reason for their lower
-    /// precedence, best first. `observer` receives all candidates that did not match.
+    /// Returns the same route as [`find`](Self::find), and all other routes that match the request
+    /// with the reason for their lower precedence, best first. `observer` receives all candidates
+    /// that did not match.
     pub fn find_with_alternatives<'a>(
         &'a self,
         request: &RoutingRequest<'_>,
@@ -409,8 +426,8 @@ impl RoutingTable {
         (winner, others)
     }
 
-    /// Reports to `observer` the routes whose host and path would match if the request had another host, or if a trailing slash were added
-    /// or removed.
+    /// Reports to `observer` the routes whose host and path would match if the request had another
+    /// host, or if a trailing slash were added or removed.
     pub fn report_near_misses(
         &self,
         request: &RoutingRequest<'_>,
@@ -474,7 +491,8 @@ impl RoutingTable {
         self.walk_trees(request.host, &self.searched(request.path), visit)
     }
 
-    /// Returns a path in the form in which it is looked up: in lower case if any route ignores case.
+    /// Returns a path in the form in which it is looked up: in lower case if any route ignores
+    /// case.
     fn searched<'p>(&self, path: &'p str) -> Cow<'p, str> {
         if self.index.mixed_case.is_some() {
             lower_case(path)

@@ -1,5 +1,5 @@
-//! Decides which sections a configuration file may have. Per-node sections are in the node's local file; those that all nodes share may be
-//! in configuration documents stored in the cluster.
+//! Decides which sections a configuration file may have. Per-node sections are in the node's local
+//! file; those that all nodes share may be in configuration documents stored in the cluster.
 
 use crate::{
     MAIN_DOCUMENT,
@@ -23,26 +23,32 @@ pub(crate) const NODE_SECTIONS: [&str; 11] = [
     "telemetry",
     "drills",
 ];
-/// The configuration sections that apply to the routes of all documents (the configuration files stored in the cluster).
+/// The configuration sections that apply to the routes of all documents (the configuration files
+/// stored in the cluster).
 const MAIN_SECTIONS: [&str; 5] = ["defaults", "auth", "ban", "tokens", "redis"];
-/// The cluster-wide sections that any configuration document may have, and not only the one named `main`.
+/// The cluster-wide sections that any configuration document may have, and not only the one named
+/// `main`.
 const DOCUMENT_SECTIONS: [&str; 6] = ["service", "api", "queue", "processor", "route", "limit"];
 
-/// The role in which a configuration file and its includes are read. It decides which sections are allowed.
+/// The role in which a configuration file and its includes are read. It decides which sections are
+/// allowed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileRole<'d> {
     /// The node's local configuration file, when it may have every section.
     Own,
-    /// The node's own file, when routes and the other shared sections come from documents stored in the cluster.
+    /// The node's own file, when routes and the other shared sections come from documents stored in
+    /// the cluster.
     OwnBesideDocuments,
     /// The node's local configuration file, read only for its `[key_vault]` and `[node]` sections.
     KeyVaultAccess,
-    /// The node's local configuration file, read only for the keys that say which node it is and where its state is.
+    /// The node's local configuration file, read only for the keys that say which node it is and
+    /// where its state is.
     Identity {
         with_authority: bool,
     },
     Document(&'d str),
-    /// A file that is being packed to be stored in the cluster as a document, whose name is not known yet.
+    /// A file that is being packed to be stored in the cluster as a document, whose name is not
+    /// known yet.
     Draft,
 }
 
@@ -53,8 +59,9 @@ pub(crate) struct SharedSection {
 }
 
 impl FileRole<'_> {
-    /// Removes the sections that a configuration file in this role does not use, so that their files and variables are never read. Returns
-    /// the cluster-wide sections of the node's own file except `[auth]`, which may be there to authenticate operators.
+    /// Removes the sections that a configuration file in this role does not use, so that their
+    /// files and variables are never read. Returns the cluster-wide sections of the node's own file
+    /// except `[auth]`, which may be there to authenticate operators.
     pub(crate) fn select_sections(
         self,
         file: u32,
@@ -131,7 +138,8 @@ impl FileRole<'_> {
     }
 }
 
-/// Removes the keys of `T` that are not `wanted`. Unknown keys stay, so that a misspelt one is reported.
+/// Removes the keys of `T` that are not `wanted`. Unknown keys stay, so that a misspelt one is
+/// reported.
 fn keep_only<T: ConfigValue>(table: &mut DeTable<'_>, wanted: &[&str]) {
     let schema = T::schema();
     let keys = (schema.table().expect("a section is a table").keys)();
@@ -141,7 +149,8 @@ fn keep_only<T: ConfigValue>(table: &mut DeTable<'_>, wanted: &[&str]) {
 }
 
 impl SharedSection {
-    /// Reports that this section may not be in the local configuration file, because the node gets it from the cluster.
+    /// Reports that this section may not be in the local configuration file, because the node gets
+    /// it from the cluster.
     pub(crate) fn report(&self, r: &mut ConfigReader<'_>) {
         let header = if self.name == "route" {
             "[[route]]".to_string()

@@ -1,4 +1,5 @@
-//! Named definitions with their locations, which a configuration keeps so that Kubernetes objects can be checked against them later.
+//! Named definitions with their locations, which a configuration keeps so that Kubernetes objects
+//! can be checked against them later.
 
 use crate::{
     AuthProvider, Limit, NamedHeaders, ProcessorConfig,
@@ -28,13 +29,15 @@ impl<T> Clone for Definition<T> {
     }
 }
 
-/// The checked definition of an external processor, with the name of its service, which is resolved later.
+/// The checked definition of an external processor, with the name of its service, which is resolved
+/// later.
 pub(crate) struct ProcessorDefinition {
     pub(crate) config: Arc<ProcessorConfig>,
     pub(crate) service: Spanned<Arc<str>>,
 }
 
-/// The definitions and defaults of the node's file or documents that the routes of Kubernetes objects may use.
+/// The definitions and defaults of the node's file or documents that the routes of Kubernetes
+/// objects may use.
 pub struct SharedDefinitions {
     pub(crate) limits: Vec<Definition<Limit>>,
     pub(crate) providers: Vec<Definition<AuthProvider>>,

@@ -1,6 +1,7 @@
 //! Gives access to files and environment variables.
 //!
-//! This is the only module of the crate that reads them from the machine. All others read through a [`ConfigSource`].
+//! This is the only module of the crate that reads them from the machine. All others read through a
+//! [`ConfigSource`].
 
 use crate::allowances::follow_links;
 use std::{
@@ -15,12 +16,13 @@ pub trait ConfigSource {
     /// Lists the files in a folder, in any order. The paths include the folder.
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
     fn env(&self, name: &str) -> Option<String>;
-    /// Returns the absolute path with symbolic links resolved, whether or not the file exists. If a source does not support this,
-    /// configuration documents cannot refer to any of its files.
+    /// Returns the absolute path with symbolic links resolved, whether or not the file exists. If a
+    /// source does not support this, configuration documents cannot refer to any of its files.
     fn real_path(&self, _path: &Path) -> io::Result<PathBuf> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Whether variables, secrets and certificates are available. If not, as in a CI job, references to them are assumed to be correct.
+    /// Whether variables, secrets and certificates are available. If not, as in a CI job,
+    /// references to them are assumed to be correct.
     fn has_external_values(&self) -> bool {
         true
     }
@@ -66,7 +68,8 @@ impl ConfigSource for OsSource {
     }
 }
 
-/// A configuration source with the files of another source, or no files, and without variables, secrets and certificates.
+/// A configuration source with the files of another source, or no files, and without variables,
+/// secrets and certificates.
 pub struct WithoutExternalValues<'s>(pub Option<&'s dyn ConfigSource>);
 
 impl ConfigSource for WithoutExternalValues<'_> {

@@ -1,7 +1,8 @@
 //! The text of configuration files, and the conversion of byte offsets to lines and columns.
 //!
-//! A file with syntax errors is still read as far as possible: `RecoveredToml` lists each error once and replaces the faulty statements
-//! with spaces, so that the rest can be checked and keeps its offsets.
+//! A file with syntax errors is still read as far as possible: `RecoveredToml` lists each error
+//! once and replaces the faulty statements with spaces, so that the rest can be checked and keeps
+//! its offsets.
 
 mod recovery;
 
@@ -59,11 +60,12 @@ pub(crate) struct SourceText {
     lines: Vec<u32>,
 }
 
-/// The lowest file number for files of cluster-stored documents. The node's own files have lower ones; its main file is 0.
+/// The lowest file number for files of cluster-stored documents. The node's own files have lower
+/// ones; its main file is 0.
 const FIRST_IN_DOCUMENTS: u32 = 1 << 31;
 
-/// The ids of the source files of cluster-stored configuration documents. A path keeps its id from one build of the configuration to the
-/// next, so that spans stay valid.
+/// The ids of the source files of cluster-stored configuration documents. A path keeps its id from
+/// one build of the configuration to the next, so that spans stay valid.
 #[derive(Debug, Default)]
 pub(crate) struct FileNumbers {
     by_path: HashMap<PathBuf, u32>,
@@ -95,13 +97,16 @@ pub struct SourceTexts {
     all: Vec<(u32, Arc<SourceText>)>,
     /// The index in `all` of each file of a cluster-stored configuration document, by file id.
     positions: HashMap<u32, usize, FnvBuildHasher>,
-    /// Assigns ids to the files of cluster-stored configuration documents. `Some` while these are read.
+    /// Assigns ids to the files of cluster-stored configuration documents. `Some` while these are
+    /// read.
     numbers: Option<FileNumbers>,
     /// The spans of secrets in the configuration files, in the order in which they were found.
     secrets: Vec<SecretPlace>,
-    /// The spans of configuration values that come from an environment variable or a local file ([`SecretPlace::External`]).
+    /// The spans of configuration values that come from an environment variable or a local file
+    /// ([`SecretPlace::External`]).
     external: BTreeSet<Span>,
-    /// TOML sections with syntax errors. Keys that seem to be missing there may only have been unreadable.
+    /// TOML sections with syntax errors. Keys that seem to be missing there may only have been
+    /// unreadable.
     damaged: Vec<Span>,
 }
 
@@ -114,7 +119,8 @@ pub(crate) enum SecretPlace {
     External(Span),
 }
 
-/// A checkpoint with the numbers of source files and secrets recorded so far, used to find those added later.
+/// A checkpoint with the numbers of source files and secrets recorded so far, used to find those
+/// added later.
 #[derive(Clone, Copy)]
 pub(crate) struct TextsMark {
     files: usize,
@@ -147,7 +153,8 @@ impl SourceTexts {
         file
     }
 
-    /// Adds a source file unless it was already added: a configuration document may be read a second time for its routes.
+    /// Adds a source file unless it was already added: a configuration document may be read a
+    /// second time for its routes.
     pub(crate) fn insert(&mut self, file: u32, text: Arc<SourceText>) {
         if file < FIRST_IN_DOCUMENTS
             || *self.positions.entry(file).or_insert(self.all.len()) == self.all.len()
@@ -156,8 +163,9 @@ impl SourceTexts {
         }
     }
 
-    /// Returns a copy with the node's own source files and those whose number `is_wanted`, for reading one more configuration document.
-    /// That document's files get numbers that no other has.
+    /// Returns a copy with the node's own source files and those whose number `is_wanted`, for
+    /// reading one more configuration document. That document's files get numbers that no other
+    /// has.
     pub(crate) fn only(&self, is_wanted: impl Fn(u32) -> bool) -> Self {
         let is_kept = |file: u32| file < FIRST_IN_DOCUMENTS || is_wanted(file);
         let mut kept = Self {
@@ -178,7 +186,8 @@ impl SourceTexts {
         kept
     }
 
-    /// Makes the source files added from now on count as files of cluster-stored documents, numbered by `numbers`.
+    /// Makes the source files added from now on count as files of cluster-stored documents,
+    /// numbered by `numbers`.
     pub(crate) fn begin_documents(&mut self, numbers: FileNumbers) {
         self.numbers = Some(numbers);
     }
@@ -194,7 +203,8 @@ impl SourceTexts {
         }
     }
 
-    /// Returns the configuration source files and the spans of secrets that were recorded since the checkpoint `mark`.
+    /// Returns the configuration source files and the spans of secrets that were recorded since the
+    /// checkpoint `mark`.
     pub(crate) fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<SecretPlace>) {
         (
             self.all[mark.files..].to_vec(),
@@ -214,8 +224,8 @@ impl SourceTexts {
         &self.all[self.position(file)].1
     }
 
-    /// Returns the sort key of a source file: the node's local files first, then configuration documents by name, each with its files in
-    /// the order in which they were read.
+    /// Returns the sort key of a source file: the node's local files first, then configuration
+    /// documents by name, each with its files in the order in which they were read.
     pub(crate) fn order(&self, file: u32) -> (Option<&str>, usize) {
         (self.document_of(file), self.position(file))
     }
@@ -240,7 +250,8 @@ impl SourceTexts {
             .all(|line| line.trim_start().is_empty() || line.trim_start().starts_with('#'))
     }
 
-    /// Returns the name of the cluster-stored configuration document that a file belongs to, or `None` for the node's own files.
+    /// Returns the name of the cluster-stored configuration document that a file belongs to, or
+    /// `None` for the node's own files.
     pub(crate) fn document_of(&self, file: u32) -> Option<&str> {
         if file < FIRST_IN_DOCUMENTS {
             return None;
@@ -255,13 +266,14 @@ impl SourceTexts {
             .unwrap_or_default()
     }
 
-    /// Marks a span of a configuration file as secret, so that it is masked wherever its line is shown.
+    /// Marks a span of a configuration file as secret, so that it is masked wherever its line is
+    /// shown.
     pub(crate) fn mark_secret(&mut self, at: Span) {
         self.add_secret(SecretPlace::Written(at));
     }
 
-    /// Records that a value comes from an environment variable or a local file, so that no error or warning about a configuration document
-    /// quotes it.
+    /// Records that a value comes from an environment variable or a local file, so that no error or
+    /// warning about a configuration document quotes it.
     pub(crate) fn mark_external(&mut self, at: Span) {
         self.add_secret(SecretPlace::External(at));
     }
@@ -273,7 +285,8 @@ impl SourceTexts {
         }
     }
 
-    /// Whether a span is, or lies within, a configuration value that comes from an environment variable or a local file.
+    /// Whether a span is, or lies within, a configuration value that comes from an environment
+    /// variable or a local file.
     pub(crate) fn is_external(&self, at: Span) -> bool {
         let nearest = self
             .external
@@ -298,7 +311,8 @@ impl SourceTexts {
         })
     }
 
-    /// Returns the span of `range` within a string value, or that of the whole string if it contains escapes.
+    /// Returns the span of `range` within a string value, or that of the whole string if it
+    /// contains escapes.
     pub(crate) fn subspan(&self, at: Span, value: &str, range: Range<usize>) -> Span {
         let written = self.text(at);
         let quoted =
@@ -368,7 +382,8 @@ impl SourceTexts {
 }
 
 impl SourceText {
-    /// Returns the number of the line that contains the byte offset `at`, counted from 0, and the offset at which that line starts.
+    /// Returns the number of the line that contains the byte offset `at`, counted from 0, and the
+    /// offset at which that line starts.
     fn line_of(&self, at: usize) -> (usize, usize) {
         let line = self.lines.partition_point(|begin| *begin as usize <= at) - 1;
         (line, self.lines[line] as usize)
@@ -390,7 +405,8 @@ pub fn strip_bom(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
 }
 
-/// A place in a file. Lines and columns count from 1; columns count characters. The default stands for values that are in no file.
+/// A place in a file. Lines and columns count from 1; columns count characters. The default stands
+/// for values that are in no file.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize)]
 pub struct SourceLocation {
     pub file: Arc<PathBuf>,
@@ -399,12 +415,14 @@ pub struct SourceLocation {
 }
 
 impl SourceLocation {
-    /// Returns the name of the cluster-stored configuration document that contains this location. `None` for the node's own files.
+    /// Returns the name of the cluster-stored configuration document that contains this location.
+    /// `None` for the node's own files.
     pub fn document(&self) -> Option<&str> {
         split_document_path(&self.file).map(|(document, _)| document)
     }
 
-    /// Returns the path of the file within its cluster-stored configuration document. `None` for the node's own files.
+    /// Returns the path of the file within its cluster-stored configuration document. `None` for
+    /// the node's own files.
     pub fn file_in_document(&self) -> Option<&str> {
         split_document_path(&self.file).map(|(_, file)| file)
     }

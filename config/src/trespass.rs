@@ -1,9 +1,10 @@
-//! Checks a configuration change by an operator who may edit only some documents. Finds what the change takes from other documents:
-//! requests, services, limits and Envoy rate limit domains.
+//! Checks a configuration change by an operator who may edit only some documents. Finds what the
+//! change takes from other documents: requests, services, limits and Envoy rate limit domains.
 //!
-//! Requests are not enumerated. Each new or changed route is compared with the routes of other documents over which it has precedence, and
-//! the requests that both match must have belonged to one of the operator's routes before. Where that cannot be proved, as with two
-//! different regular expressions, the route is reported as a violation (a trespass).
+//! Requests are not enumerated. Each new or changed route is compared with the routes of other
+//! documents over which it has precedence, and the requests that both match must have belonged to
+//! one of the operator's routes before. Where that cannot be proved, as with two different regular
+//! expressions, the route is reported as a violation (a trespass).
 
 pub(crate) mod route_index;
 
@@ -20,11 +21,13 @@ use std::{
     sync::Arc,
 };
 
-/// Most pairs of routes that are compared for one change, which takes about a second. A change that needs more is refused.
+/// Most pairs of routes that are compared for one change, which takes about a second. A change that
+/// needs more is refused.
 pub(crate) const COMPARISONS_MAX: usize = 20_000_000;
 
-/// Describes how a configuration change intrudes on the documents of others, such as by taking their requests, a sentence each. Its author
-/// may change only the documents for which `is_own` holds; `old` and `new` differ only in those.
+/// Describes how a configuration change intrudes on the documents of others, such as by taking
+/// their requests, a sentence each. Its author may change only the documents for which `is_own`
+/// holds; `old` and `new` differ only in those.
 pub fn trespasses(
     old: &GatewayConfig,
     new: &GatewayConfig,
@@ -33,8 +36,9 @@ pub fn trespasses(
     trespasses_of_undo(old, new, None, is_own)
 }
 
-/// Like [`trespasses`], describes how a change intrudes on other operators' configuration documents, but for a rollback of a document to
-/// its state in `earlier`. The rollback may take back requests that routes which already existed then have gained since, and may use the
+/// Like [`trespasses`], describes how a change intrudes on other operators' configuration
+/// documents, but for a rollback of a document to its state in `earlier`. The rollback may take
+/// back requests that routes which already existed then have gained since, and may use the
 /// definitions that the document used then.
 pub fn trespasses_of_undo(
     old: &GatewayConfig,
@@ -60,8 +64,9 @@ pub fn trespasses_of_undo(
     found
 }
 
-/// Describes the Envoy rate limit descriptors that a change adds or alters in a domain where others have limits. That is not allowed,
-/// because a descriptor can take calls from any other of its domain, or replace its limit.
+/// Describes the Envoy rate limit descriptors that a change adds or alters in a domain where others
+/// have limits. That is not allowed, because a descriptor can take calls from any other of its
+/// domain, or replace its limit.
 fn taken_domains(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) -> Vec<String> {
     let with_envoy = || {
         new.limits
@@ -140,7 +145,8 @@ fn taken_requests(
         .iter()
         .filter_map(|before| lost_requests(before, others_now.get(&position(before))?))
         .collect();
-    // Between equally specific routes the order of their documents decides, so a route that has moved counts as changed.
+    // Between equally specific routes the order of their documents decides, so a route that has
+    // moved counts as changed.
     for route in own.into_iter().filter(|route| !has_same_match(old, route)) {
         if let Some(other) = search.overridden_by(route) {
             found.push(format!(
@@ -169,8 +175,8 @@ fn has_same_match(gateway: &GatewayConfig, route: &Route) -> bool {
     })
 }
 
-/// Identifies a route of an unchanged configuration document by its source location and match index, because its id may depend on other
-/// documents.
+/// Identifies a route of an unchanged configuration document by its source location and match
+/// index, because its id may depend on other documents.
 fn position(route: &Route) -> (&Path, u32, u32, usize) {
     (
         &route.place.file,
@@ -184,8 +190,9 @@ fn named(route: &Route) -> String {
     format!("route `{}` ({})", route.id, route.matcher.match_text)
 }
 
-/// Describes the requests that a route of an unchanged configuration document loses when another document changes. It may lose `HEAD` to a
-/// route that names that method for the same path, or other requests because its listeners or the `path_case` from `[defaults]` change.
+/// Describes the requests that a route of an unchanged configuration document loses when another
+/// document changes. It may lose `HEAD` to a route that names that method for the same path, or
+/// other requests because its listeners or the `path_case` from `[defaults]` change.
 fn lost_requests(before: &Route, now: &Route) -> Option<String> {
     let has_head = |route: &Route| route.matcher.methods.contains(&Method::HEAD);
     let lost = if has_head(before) && !has_head(now) {
@@ -205,17 +212,21 @@ fn lost_requests(before: &Route, now: &Route) -> Option<String> {
 }
 
 struct Search<'a> {
-    /// The routes of the configuration documents that the operator may not edit, before the change being checked.
+    /// The routes of the configuration documents that the operator may not edit, before the change
+    /// being checked.
     others: RouteIndex<'a>,
-    /// The routes of the configuration documents that the operator may edit, before the change being checked.
+    /// The routes of the configuration documents that the operator may edit, before the change
+    /// being checked.
     own: RouteIndex<'a>,
-    /// The routes of the configuration documents that the operator may not edit, after the change being checked, by [`position`].
+    /// The routes of the configuration documents that the operator may not edit, after the change
+    /// being checked, by [`position`].
     others_now: &'a HashMap<(&'a Path, u32, u32, usize), &'a Route>,
     comparisons: usize,
 }
 
 impl<'a> Search<'a> {
-    /// Returns a route of another operator's configuration document that may lose requests to `route`.
+    /// Returns a route of another operator's configuration document that may lose requests to
+    /// `route`.
     fn overridden_by(&mut self, route: &Route) -> Option<&'a Route> {
         let candidates = self.others.competing(
             &route.matcher.host,
@@ -245,19 +256,21 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Whether route `a` takes precedence over route `b` for a request that both match. Both must be from the same configuration, and not from
-/// Kubernetes objects.
+/// Whether route `a` takes precedence over route `b` for a request that both match. Both must be
+/// from the same configuration, and not from Kubernetes objects.
 pub(crate) fn precedes(a: &Route, b: &Route) -> bool {
     precedence_order(&a.matcher, &b.matcher)
         .then_with(|| a.place.cmp(&b.place))
         .is_lt()
 }
 
-/// Maps the kind and name of a service, queue, limit or processor to the first route or API that names it, and to where it is defined.
+/// Maps the kind and name of a service, queue, limit or processor to the first route or API that
+/// names it, and to where it is defined.
 type NamedParts<'a> = BTreeMap<(&'static str, &'a str), (String, &'a SourceLocation)>;
 
-/// Returns the services, queues, limits and processors that the operator's configuration documents use but other documents define. The
-/// limits of `[defaults]` and the processors of the document `main` are for all routes.
+/// Returns the services, queues, limits and processors that the operator's configuration documents
+/// use but other documents define. The limits of `[defaults]` and the processors of the document
+/// `main` are for all routes.
 fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedParts<'a> {
     let services = gateway
         .services

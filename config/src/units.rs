@@ -3,7 +3,8 @@
 use serde::Serialize;
 use std::{fmt, time::Duration};
 
-/// A number of bytes, written with a unit of 1024 (`KiB`, `MiB`, `GiB`), of 1000 (`KB`, `MB`, `GB`), or `B`.
+/// A number of bytes, written with a unit of 1024 (`KiB`, `MiB`, `GiB`), of 1000 (`KB`, `MB`,
+/// `GB`), or `B`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ByteSize(pub u64);
 
@@ -95,8 +96,8 @@ impl Ratio {
     }
 }
 
-/// Reads a duration: a whole number with `ms`, `s`, `m`, `h` or `d`. The maximum is 366 days, so that adding a duration to an instant
-/// cannot overflow.
+/// Reads a duration: a whole number with `ms`, `s`, `m`, `h` or `d`. The maximum is 366 days, so
+/// that adding a duration to an instant cannot overflow.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     let wrong = || {
         UnitError::new("a duration is a whole number with ms, s, m, h or d, as in `250ms` or `30s`")
@@ -186,7 +187,8 @@ impl fmt::Display for Ratio {
     }
 }
 
-/// What `"none"` stands for in a timeout: longer than a process runs, and still short enough to add to an instant.
+/// What `"none"` stands for in a timeout: longer than a process runs, and still short enough to add
+/// to an instant.
 pub const NO_TIMEOUT: Duration = Duration::from_secs(30 * 365 * 86_400);
 
 /// Writes a duration as in a file: `250ms`, `30s`, `5m`.
@@ -225,7 +227,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Parses the first string of each case, and asserts that the quantity is formatted as the second. `None` means that parsing must fail.
+    /// Parses the first string of each case, and asserts that the quantity is formatted as the
+    /// second. `None` means that parsing must fail.
     fn check<T: fmt::Display>(
         parse: fn(&str) -> Result<T, UnitError>,
         cases: &[(&str, Option<&str>)],

@@ -1,4 +1,5 @@
-//! Values for headers and query parameters that a route sets. They are fixed or contain placeholders.
+//! Values for headers and query parameters that a route sets. They are fixed or contain
+//! placeholders.
 
 use crate::{CertificateField, Expression, RequestVariable, SentValue};
 use http::HeaderValue;
@@ -49,7 +50,8 @@ impl ValueTemplate {
 }
 
 impl ValueTemplatePart {
-    /// Whether authentication has established this value, so that it may choose a path or an operation.
+    /// Whether authentication has established this value, so that it may choose a path or an
+    /// operation.
     pub fn is_of_identity(&self) -> bool {
         use RequestVariable::{Client, ClientRef, Plan};
         matches!(

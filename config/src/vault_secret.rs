@@ -1,6 +1,7 @@
 //! The address of a secret in Azure Key Vault.
 //!
-//! The rest of shoal treats such a secret as a file whose path is the secret's URL, so it is read, watched and reloaded like any file.
+//! The rest of shoal treats such a secret as a file whose path is the secret's URL, so it is read,
+//! watched and reloaded like any file.
 
 use http::Uri;
 use std::{
@@ -10,20 +11,22 @@ use std::{
     sync::Arc,
 };
 
-/// The Key Vault domains of Azure's clouds. Each also names the resource for which that cloud's access tokens are requested.
+/// The Key Vault domains of Azure's clouds. Each also names the resource for which that cloud's
+/// access tokens are requested.
 pub(crate) const DOMAINS: [&str; 3] = [
     "vault.azure.net",
     "vault.usgovcloudapi.net",
     "vault.azure.cn",
 ];
 
-/// The address of a secret, in lower case as Key Vault compares it: `https://HOST/secrets/NAME[/VERSION]`.
+/// The address of a secret, in lower case as Key Vault compares it:
+/// `https://HOST/secrets/NAME[/VERSION]`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct VaultSecret(Arc<str>);
 
 impl VaultSecret {
-    /// Parses the URL of a Key Vault secret, or of a certificate, whose key and chain are the secret of the same name. The error says what
-    /// is wrong.
+    /// Parses the URL of a Key Vault secret, or of a certificate, whose key and chain are the
+    /// secret of the same name. The error says what is wrong.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let text = text.trim().to_ascii_lowercase();
         let uri: Uri = text
@@ -69,7 +72,8 @@ impl VaultSecret {
         }
     }
 
-    /// Returns the Azure Key Vault secret whose URL is configured in place of a file path. `None` for an ordinary file.
+    /// Returns the Azure Key Vault secret whose URL is configured in place of a file path. `None`
+    /// for an ordinary file.
     pub fn of_path(path: &Path) -> Option<Self> {
         Self::parse(path.to_str().filter(|path| path.starts_with("https://"))?).ok()
     }
@@ -87,7 +91,8 @@ impl VaultSecret {
         self.0.split('/').nth(2).unwrap_or_default()
     }
 
-    /// Returns the Key Vault URL of the secret without a version, which refers to its current version.
+    /// Returns the Key Vault URL of the secret without a version, which refers to its current
+    /// version.
     pub(crate) fn without_version(&self) -> &str {
         self.0
             .match_indices('/')

@@ -1,10 +1,11 @@
 //! The admin API: its paths, which the code calls pages, and their access control.
 //!
-//! `AdminApi::handle` checks the host name, the `Origin`, the token, the role and the method, in this order, and then calls the handler of
-//! the page; `server` does the I/O. All pages are declared in `path_table`, and the types of their requests and replies in `api`.
+//! `AdminApi::handle` checks the host name, the `Origin`, the token, the role and the method, in
+//! this order, and then calls the handler of the page; `server` does the I/O. All pages are
+//! declared in `path_table`, and the types of their requests and replies in `api`.
 //!
-//! A handler starts on a thread that may block. If it has to wait for an actor, another member or the disk, it continues as a future (see
-//! `reply`).
+//! A handler starts on a thread that may block. If it has to wait for an actor, another member or
+//! the disk, it continues as a future (see `reply`).
 
 mod access;
 mod actors;
@@ -112,7 +113,8 @@ use std::{
 /// The largest request body of the admin API, in bytes.
 pub const BODY_MAX: usize = 64 * 1024;
 
-/// What the admin API needs from its node. [`health`](AdminBackend::health) has to return at once, even if the other methods are slow.
+/// What the admin API needs from its node. [`health`](AdminBackend::health) has to return at once,
+/// even if the other methods are slow.
 pub(crate) trait AdminBackend: Send + Sync {
     /// Returns the running node. `None` in tests, which script the other methods.
     fn node(&self) -> Option<&Arc<Node>> {
@@ -139,7 +141,8 @@ pub(crate) trait AdminBackend: Send + Sync {
         count: usize,
     ) -> ListPart<RouteDescription>;
 
-    /// Returns at most `count` services after the id `after`, each with the number of its endpoints.
+    /// Returns at most `count` services after the id `after`, each with the number of its
+    /// endpoints.
     fn services(
         &self,
         _filter: &ListFilter,
@@ -171,7 +174,8 @@ pub(crate) trait AdminBackend: Send + Sync {
     /// The records that all nodes hold: clients, API keys, tokens and the audit log.
     fn records(&self) -> &ReplicatedRecords;
 
-    /// Verifies a token with a provider, without waiting for its keys. `None` if no provider for tokens has this name.
+    /// Verifies a token with a provider, without waiting for its keys. `None` if no provider for
+    /// tokens has this name.
     fn verify_token(
         &self,
         provider: &ProviderName,
@@ -183,7 +187,8 @@ pub(crate) trait AdminBackend: Send + Sync {
 
     fn record_audit(&self, event: AuditEvent);
 
-    /// Explains how the node would handle a request, without sending it. `Err` says what is wrong with `question`.
+    /// Explains how the node would handle a request, without sending it. `Err` says what is wrong
+    /// with `question`.
     fn explain(&self, question: &ExplainRequest) -> Result<Explanation, String>;
 
     /// All actors, each parent before its children.
@@ -200,7 +205,8 @@ pub(crate) trait AdminBackend: Send + Sync {
     /// Returns the node's cluster. `None` if the node is in no cluster.
     fn cluster(&self) -> Option<&dyn ClusterBackend>;
 
-    /// Returns the configuration documents that are stored in the cluster. `None` where there is no node.
+    /// Returns the configuration documents that are stored in the cluster. `None` where there is no
+    /// node.
     fn documents(&self) -> Option<&Arc<Documents>> {
         Some(&self.node()?.documents)
     }
@@ -218,8 +224,8 @@ pub(crate) trait AdminBackend: Send + Sync {
     /// Returns the web console with its sessions.
     fn console(&self) -> &Console;
 
-    /// Makes the node shut down. With `wait`, it first stays up until load balancers have noticed. Returns the node's name and the longest
-    /// time that its drain will take.
+    /// Makes the node shut down. With `wait`, it first stays up until load balancers have noticed.
+    /// Returns the node's name and the longest time that its drain will take.
     fn leave(&self, wait: bool) -> (String, Duration);
 }
 
@@ -227,7 +233,8 @@ pub(crate) trait AdminBackend: Send + Sync {
 pub struct NodeHealth {
     /// The node has finished its start.
     pub started: bool,
-    /// The result of the liveness check: true if the process works, false if it should be restarted.
+    /// The result of the liveness check: true if the process works, false if it should be
+    /// restarted.
     pub live: bool,
     /// The node should get requests from load balancers.
     pub ready: bool,
@@ -243,7 +250,8 @@ pub enum AdminBody {
     TooLarge,
 }
 
-/// The admin API. A node keeps one instance for its whole life, because it counts wrong tokens and changes across reloads.
+/// The admin API. A node keeps one instance for its whole life, because it counts wrong tokens and
+/// changes across reloads.
 #[derive(Debug)]
 pub struct AdminApi {
     access: AccessPolicy,
@@ -270,7 +278,8 @@ impl AdminApi {
         }
     }
 
-    /// Answers an admin request. May take milliseconds, so it must not run on a thread that serves requests.
+    /// Answers an admin request. May take milliseconds, so it must not run on a thread that serves
+    /// requests.
     fn handle(
         &self,
         head: &Parts,
@@ -282,7 +291,8 @@ impl AdminApi {
         self.decide(head, body, backend, now)
             .unwrap_or_else(|refusal| {
                 let mut response = refusal.response(request_id);
-                // The page asks for the password itself. By this header, the browser would do it, too.
+                // The page asks for the password itself. By this header, the browser would do it,
+                // too.
                 if head
                     .headers
                     .get("sec-fetch-dest")
@@ -324,7 +334,8 @@ impl AdminApi {
         }
         self.access.check_host(head)?;
         self.access.check_origin(head)?;
-        // Browsers send `Origin` with every change. A session proves nothing without it, because other pages can make the browser send one.
+        // Browsers send `Origin` with every change. A session proves nothing without it, because
+        // other pages can make the browser send one.
         if head.extensions.get::<FromSession>().is_some()
             && !is_read(&head.method)
             && !head.headers.contains_key(header::ORIGIN)
@@ -371,8 +382,8 @@ impl AdminApi {
         }
     }
 
-    /// Whether an operator with a valid token wants to change replicated records, such as clients or API keys. Only such requests have to
-    /// wait for the disk.
+    /// Whether an operator with a valid token wants to change replicated records, such as clients
+    /// or API keys. Only such requests have to wait for the disk.
     fn is_record_change(&self, head: &Parts, backend: &dyn AdminBackend) -> bool {
         let changes_records = |target: AdminTarget| target.page.changes == PathChanges::Records;
         !is_read(&head.method)
@@ -417,7 +428,8 @@ impl AdminApi {
         self.access.token_operator(given, backend)
     }
 
-    /// Like [`Self::authenticated_operator`], but counts a wrong token and returns the error to send.
+    /// Like [`Self::authenticated_operator`], but counts a wrong token and returns the error to
+    /// send.
     fn authenticate(
         &self,
         head: &Parts,
@@ -426,7 +438,8 @@ impl AdminApi {
     ) -> Result<Operator, AdminError> {
         match self.authenticated_operator(head, backend) {
             Err(AdminError::WrongToken) => {}
-            // Nobody guesses a token that an issuer has signed, and wrong passwords are counted by name.
+            // Nobody guesses a token that an issuer has signed, and wrong passwords are counted by
+            // name.
             decided => return decided,
         }
         if !head.headers.contains_key(header::AUTHORIZATION) {
@@ -459,7 +472,8 @@ fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// Builds the audit log entry for an admin request. It has the method and the path, but neither body, since these may hold secrets.
+/// Builds the audit log entry for an admin request. It has the method and the path, but neither
+/// body, since these may hold secrets.
 fn audit_event(who: Arc<str>, head: &Parts, response: &Response<Bytes>) -> AuditEvent {
     AuditEvent {
         who,

@@ -1,4 +1,5 @@
-//! The result of a node's regular backup. `shoal backup` writes it into the `state_dir`, and the node makes a problem of it.
+//! The result of a node's regular backup. `shoal backup` writes it into the `state_dir`, and the
+//! node makes a problem of it.
 
 use cluster::Disk;
 use config::format_duration;
@@ -20,7 +21,8 @@ const GRACE: Duration = Duration::from_secs(600);
 pub(crate) struct BackupReport {
     /// The directory or file that the backups go to.
     pub(crate) to: PathBuf,
-    /// Whether the backup runs by a schedule. One that is made by hand, to another place, then leaves this report alone.
+    /// Whether the backup runs by a schedule. One that is made by hand, to another place, then
+    /// leaves this report alone.
     pub(crate) is_scheduled: bool,
     pub(crate) every_s: Option<u64>,
     /// When the first backup was tried, in seconds since 1970.

@@ -1,7 +1,8 @@
 //! The command line: one file for each command, and what all commands share.
 //!
-//! A command writes its result to standard output and everything else to standard error, and ends with an [`Exit`]. A command that fails
-//! returns a `CliError`: a sentence, a code that `shoal error` explains, and the next step.
+//! A command writes its result to standard output and everything else to standard error, and ends
+//! with an [`Exit`]. A command that fails returns a `CliError`: a sentence, a code that
+//! `shoal error` explains, and the next step.
 
 mod actors;
 mod admin;
@@ -244,21 +245,25 @@ enum OutputFormat {
     Json,
 }
 
-/// What every CLI command gets: access to the clock, disk and network, the environment variables, and secrets.
+/// What every CLI command gets: access to the clock, disk and network, the environment variables,
+/// and secrets.
 struct CliContext {
     world: Arc<dyn World>,
     environment: Arc<HashMap<String, String>>,
     /// The Key Vault client, whose secrets appear as files of `world`.
     key_vault: Arc<KeyVault>,
-    /// The listening sockets that the process has inherited. Listeners that are opened through `world` use them.
+    /// The listening sockets that the process has inherited. Listeners that are opened through
+    /// `world` use them.
     sockets: Arc<InheritedSockets>,
     /// The name with which the process was started, for commands in messages that users copy.
     program: String,
-    /// Whether the command may use the file, the variables and the state of the node that systemd runs. `shoal run` gets them from its unit.
+    /// Whether the command may use the file, the variables and the state of the node that systemd
+    /// runs. `shoal run` gets them from its unit.
     knows_installation: bool,
 }
 
-/// Where a command writes. The handles are not locked, because the access log writes to standard output too.
+/// Where a command writes. The handles are not locked, because the access log writes to standard
+/// output too.
 struct Terminal<'a> {
     out: &'a mut (dyn Write + Send),
     err: &'a mut (dyn Write + Send),
@@ -332,7 +337,8 @@ pub fn main(
     }
 }
 
-/// Ignores environment variables that are set but empty, which Compose files and systemd units often leave.
+/// Ignores environment variables that are set but empty, which Compose files and systemd units
+/// often leave.
 fn without_empty(command: Command, environment: &HashMap<String, String>) -> Command {
     let is_empty = |arg: &clap::Arg| {
         let name = arg.get_env().and_then(|name| name.to_str());
@@ -430,10 +436,12 @@ impl CliContext {
         }
     }
 
-    /// The configuration file: `named`, or `shoal.toml` in the current directory, or that of `SHOAL_CONFIG`, or else the installed one.
+    /// The configuration file: `named`, or `shoal.toml` in the current directory, or that of
+    /// `SHOAL_CONFIG`, or else the installed one.
     fn file(&self, named: Option<&PathBuf>) -> Result<PathBuf, CliError> {
         let disk = self.world.disk();
-        // `sudo -u` stays in a directory that the other user may not enter, and none of its files is meant.
+        // `sudo -u` stays in a directory that the other user may not enter, and none of its files
+        // is meant.
         let here = || {
             (!disk.is_absent(Path::new(FILE)) && disk.stamp(Path::new(".")).is_ok())
                 .then(|| FILE.into())
@@ -502,7 +510,8 @@ impl CliContext {
 }
 
 impl CliError {
-    /// Creates the error for an invalid configuration. It only counts the problems, which have been printed already.
+    /// Creates the error for an invalid configuration. It only counts the problems, which have been
+    /// printed already.
     fn problems(problems: &[ConfigProblem]) -> Self {
         let message = format!(
             "the configuration cannot be served: {}",
@@ -542,7 +551,8 @@ impl fmt::Display for CliError {
 }
 
 impl From<io::Error> for CliError {
-    /// Converts a failed write to the terminal. Not for other I/O errors, which have to name their file or address.
+    /// Converts a failed write to the terminal. Not for other I/O errors, which have to name their
+    /// file or address.
     fn from(error: io::Error) -> Self {
         // A closed pipe is no error: `head` closes it after the first lines.
         let gone = error.kind() == io::ErrorKind::BrokenPipe;

@@ -1,8 +1,9 @@
-//! Manages the configuration documents (named configuration files) stored in the cluster: tracks their changes, serves them, and tests and
-//! applies operators' changes.
+//! Manages the configuration documents (named configuration files) stored in the cluster: tracks
+//! their changes, serves them, and tests and applies operators' changes.
 //!
-//! `cluster::documents` decides what is served. Every node tracks the changes and accepts new ones, even if it serves its local files, so
-//! that a cluster can get its documents before the first node switches to them.
+//! `cluster::documents` decides what is served. Every node tracks the changes and accepts new ones,
+//! even if it serves its local files, so that a cluster can get its documents before the first node
+//! switches to them.
 
 mod apply;
 mod change;
@@ -54,7 +55,8 @@ use std::{
     sync::{Arc, Mutex, OnceLock, Weak},
 };
 
-/// The node's operations on a whole configuration: serving it, preparing it, and predicting its effect. `Err` says why it cannot be served.
+/// The node's operations on a whole configuration: serving it, preparing it, and predicting its
+/// effect. `Err` says why it cannot be served.
 pub(crate) trait ConfigurationHost: Send + Sync {
     fn serve(
         &self,
@@ -75,7 +77,8 @@ pub(crate) struct DocumentEnvironment {
     pub(crate) cluster_node: Option<Arc<ClusterNode>>,
     pub(crate) snapshot: Arc<CurrentSnapshot>,
     pub(crate) status: Arc<NodeStatus>,
-    /// The node's supervision tree of background tasks. Weak, because the tree holds the [`Follower`].
+    /// The node's supervision tree of background tasks. Weak, because the tree holds the
+    /// [`Follower`].
     pub(crate) supervision: Weak<Supervision>,
     pub(crate) connections: Arc<ConnectionCounts>,
     pub(crate) outbound: Arc<Outbound>,
@@ -94,12 +97,15 @@ pub(crate) struct Documents {
     has_operator_rules: bool,
     jobs: jobs::Jobs,
     partial_blobs: Mutex<transfer::PartialBlobs>,
-    /// The configuration documents that operators are changing through this node, each with its new content.
+    /// The configuration documents that operators are changing through this node, each with its new
+    /// content.
     changing: Mutex<BTreeMap<Arc<str>, Option<Arc<DocumentContent>>>>,
     change_ended: tokio::sync::Notify,
-    /// A lock held while a change is stored: changes through this node are tried concurrently, but stored one after the other.
+    /// A lock held while a change is stored: changes through this node are tried concurrently, but
+    /// stored one after the other.
     commit_turn: tokio::sync::Mutex<()>,
-    /// Prepares and serves configurations. Weak, because it holds the node. Unset until the node has started.
+    /// Prepares and serves configurations. Weak, because it holds the node. Unset until the node
+    /// has started.
     host: OnceLock<Weak<dyn ConfigurationHost>>,
 }
 

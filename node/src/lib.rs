@@ -1,6 +1,8 @@
-//! The gateway process: the commands, the admin API, changes of the configuration, start, reload and drain.
+//! The gateway process: the commands, the admin API, changes of the configuration, start, reload
+//! and drain.
 //!
-//! Request handling runs only code from `data_plane` and none from this crate, so `cargo install` optimises this crate for size.
+//! Request handling runs only code from `data_plane` and none from this crate, so `cargo install`
+//! optimises this crate for size.
 
 pub mod admin;
 mod backup_report;

@@ -1,5 +1,5 @@
-//! Holds all components of a node, for the code that starts it, reconfigures it, or reports on it. Requests and background tasks get only
-//! the components that they use.
+//! Holds all components of a node, for the code that starts it, reconfigures it, or reports on it.
+//! Requests and background tasks get only the components that they use.
 
 use crate::{backup_report::BackupReport, documents::Documents, objects::Objects};
 use actors::limiter::Limiter;
@@ -57,7 +57,8 @@ pub(crate) struct Node {
     pub(crate) cluster_node: Option<Arc<ClusterNode>>,
     /// The configuration that the cluster holds.
     pub(crate) documents: Arc<Documents>,
-    /// Follows the Kubernetes objects. `None` unless the node has started with `[kubernetes.gateway]` or `[kubernetes.ingress]`.
+    /// Follows the Kubernetes objects. `None` unless the node has started with
+    /// `[kubernetes.gateway]` or `[kubernetes.ingress]`.
     pub(crate) objects: Option<Arc<Objects>>,
     pub(crate) quotas: Arc<QuotaTask>,
     pub(crate) limit_usage: Arc<LimitUsage>,
@@ -69,13 +70,14 @@ pub(crate) struct Node {
     pub(crate) startup_settings: StartupSettings,
     /// The channel for reload requests. Unset if the configuration does not come from files.
     pub(crate) reload_requests: OnceLock<mpsc::Sender<ReloadRequest>>,
-    /// Set when an operator has ended the node on the admin API. The caller of [`start`](crate::start) then drains it.
+    /// Set when an operator has ended the node on the admin API. The caller of
+    /// [`start`](crate::start) then drains it.
     pub(crate) shutdown_requested: watch::Sender<Option<ShutdownMode>>,
 }
 
 impl Node {
-    /// Returns what a new configuration snapshot can reuse: the `previous` snapshot, and the node's connection pools, limiter, metrics and
-    /// API keys.
+    /// Returns what a new configuration snapshot can reuse: the `previous` snapshot, and the node's
+    /// connection pools, limiter, metrics and API keys.
     pub(crate) fn shared_state<'a>(&'a self, previous: &'a Snapshot) -> SharedState<'a> {
         SharedState {
             previous: Some(previous),

@@ -1,7 +1,9 @@
-//! Watches Kubernetes objects and writes their status. `translate::objects` converts them to configuration and decides what to write.
+//! Watches Kubernetes objects and writes their status. `translate::objects` converts them to
+//! configuration and decides what to write.
 //!
-//! The watches put changes into an inbox. One task takes the changes from there, fetches the Secrets that the objects refer to, makes the
-//! node serve the result (`lifecycle/objects.rs`), and then starts the writes to the API server that are due.
+//! The watches put changes into an inbox. One task takes the changes from there, fetches the
+//! Secrets that the objects refer to, makes the node serve the result (`lifecycle/objects.rs`), and
+//! then starts the writes to the API server that are due.
 
 mod data;
 mod host;
@@ -40,11 +42,12 @@ use translate::objects::{
 use watch::{Change, ChangeBatch, Inbox, WatchState};
 use writer::Writer;
 
-/// How long a start waits for the first lists of Kubernetes objects. The node is not ready without them, unless it has a saved copy of the
-/// objects.
+/// How long a start waits for the first lists of Kubernetes objects. The node is not ready without
+/// them, unless it has a saved copy of the objects.
 const FIRST_LISTS: Duration = Duration::from_secs(5);
 
-/// The limit on rounds of fetching Secrets and ConfigMaps. Fetched settings may name further Secrets.
+/// The limit on rounds of fetching Secrets and ConfigMaps. Fetched settings may name further
+/// Secrets.
 const FETCH_ROUNDS_MAX: usize = 4;
 
 pub(crate) struct Objects {
@@ -57,7 +60,8 @@ pub(crate) struct Objects {
     inbox: Arc<Inbox>,
     state: Mutex<State>,
     counts: Mutex<ObjectCounts>,
-    /// Notes on the Kubernetes objects whose routes are missing or refuse requests, each with the reason.
+    /// Notes on the Kubernetes objects whose routes are missing or refuse requests, each with the
+    /// reason.
     faults: Mutex<Vec<translate::objects::ObjectNote>>,
     fetcher: Fetcher,
     writer: Writer,
@@ -68,10 +72,12 @@ pub(crate) struct Objects {
 struct State {
     store: ObjectStore,
     translator: Translator,
-    /// Whether the store has all Kubernetes objects: from the API server's lists, or from the saved copy.
+    /// Whether the store has all Kubernetes objects: from the API server's lists, or from the saved
+    /// copy.
     is_complete: bool,
     plan: WritePlan,
-    /// The object store's change counter and the configuration for which the writes to the Kubernetes API were last planned.
+    /// The object store's change counter and the configuration for which the writes to the
+    /// Kubernetes API were last planned.
     planned: Option<(u64, Arc<GatewayConfig>)>,
 }
 
@@ -84,7 +90,8 @@ pub(crate) struct ObjectEnvironment {
 }
 
 impl Objects {
-    /// Prepares to follow Kubernetes objects, or returns `None` if the node serves none. Nothing runs yet.
+    /// Prepares to follow Kubernetes objects, or returns `None` if the node serves none. Nothing
+    /// runs yet.
     pub(crate) fn new(first: &GatewayConfig, environment: ObjectEnvironment) -> Option<Arc<Self>> {
         let ObjectEnvironment {
             outbound,
@@ -135,7 +142,8 @@ impl Objects {
         offload(&*self.world, move || work(&objects)).await
     }
 
-    /// Returns a watch for each collection of Kubernetes objects. They run for as long as the node does.
+    /// Returns a watch for each collection of Kubernetes objects. They run for as long as the node
+    /// does.
     pub(crate) fn watches(&self) -> impl Iterator<Item = impl Future<Output = ()> + use<>> {
         self.watched
             .collections
@@ -159,8 +167,8 @@ impl Objects {
             })
     }
 
-    /// Waits up to `FIRST_LISTS` for the API server's initial lists of Kubernetes objects. If they do not all arrive, it uses the copy of
-    /// the objects that the node saved before its start.
+    /// Waits up to `FIRST_LISTS` for the API server's initial lists of Kubernetes objects. If they
+    /// do not all arrive, it uses the copy of the objects that the node saved before its start.
     pub(crate) async fn load_first(self: &Arc<Self>) {
         let lists = async {
             while !self.inbox.are_all_listed() && !self.inbox.has_failing_watch() {
@@ -171,7 +179,8 @@ impl Objects {
         let Some(mut store) = self.offload(|it| it.copy.read()).await else {
             return;
         };
-        // The Secrets are always taken, because the copy may have a certificate that was kept in place of a broken renewal.
+        // The Secrets are always taken, because the copy may have a certificate that was kept in
+        // place of a broken renewal.
         let is_complete = !self.inbox.are_all_listed();
         store.retain(|key| {
             let has_it = |(kind, namespace): &(ObjectKind, Arc<str>)| {
@@ -192,7 +201,8 @@ impl Objects {
         };
     }
 
-    /// Applies the changes that the Kubernetes watches have collected, and fetches the Secrets and ConfigMaps that objects name.
+    /// Applies the changes that the Kubernetes watches have collected, and fetches the Secrets and
+    /// ConfigMaps that objects name.
     pub(crate) async fn catch_up(self: &Arc<Self>, base: Arc<GatewayConfig>) {
         let mut batch = self.inbox.take();
         for _ in 0..FETCH_ROUNDS_MAX {
@@ -209,7 +219,8 @@ impl Objects {
         self.offload(move |it| it.apply(batch, &base)).await;
     }
 
-    /// Applies changes to the store of Kubernetes objects. Returns the Secrets and ConfigMaps to fetch, each with its version.
+    /// Applies changes to the store of Kubernetes objects. Returns the Secrets and ConfigMaps to
+    /// fetch, each with its version.
     fn apply(&self, batch: ChangeBatch, base: &Arc<GatewayConfig>) -> Vec<(ObjectKey, Arc<str>)> {
         let state = &mut *self.state();
         for change in batch.changes {
@@ -259,14 +270,15 @@ impl Objects {
         )
     }
 
-    /// Whether the node has its base configuration, to which Kubernetes objects are added. That matters because the cluster's first
-    /// configuration documents may have defaults that protect Ingresses.
+    /// Whether the node has its base configuration, to which Kubernetes objects are added. That
+    /// matters because the cluster's first configuration documents may have defaults that protect
+    /// Ingresses.
     fn is_configured(&self, base: &GatewayConfig) -> bool {
         !self.status.awaits_configuration() || !base.carried.documents().is_empty()
     }
 
-    /// Returns what the node would serve with another base configuration and with these Kubernetes objects applied. It changes nothing.
-    /// Blocks.
+    /// Returns what the node would serve with another base configuration and with these Kubernetes
+    /// objects applied. It changes nothing. Blocks.
     pub(crate) fn draft(
         &self,
         base: &Arc<GatewayConfig>,
@@ -300,12 +312,14 @@ impl Objects {
         )
     }
 
-    /// Returns the notes from translating the current Kubernetes objects, for comparison with those of a proposed change. Blocks.
+    /// Returns the notes from translating the current Kubernetes objects, for comparison with those
+    /// of a proposed change. Blocks.
     pub(crate) fn notes(&self) -> Vec<translate::objects::ObjectNote> {
         self.state().translator.notes()
     }
 
-    /// Adjusts the translation of Kubernetes objects after a start error. Returns whether translating again may avoid it. Blocks.
+    /// Adjusts the translation of Kubernetes objects after a start error. Returns whether
+    /// translating again may avoid it. Blocks.
     pub(crate) fn recover(&self, error: &StartError, is_first: bool) -> bool {
         let is_of_object = |part: &str| part.starts_with(&format!("[listen.{OBJECT_PREFIX}"));
         let translator = &mut self.state().translator;
@@ -327,8 +341,8 @@ impl Objects {
         }
     }
 
-    /// Begins the due writes of Kubernetes objects' status, and returns when the next work is due. To be called once `served` is being
-    /// served.
+    /// Begins the due writes of Kubernetes objects' status, and returns when the next work is due.
+    /// To be called once `served` is being served.
     pub(crate) async fn finish(self: &Arc<Self>, served: Arc<GatewayConfig>) -> Option<Instant> {
         self.offload(move |it| it.plan(&served)).await
     }
@@ -383,13 +397,14 @@ impl Objects {
         .min()
     }
 
-    /// Sends the planned writes, such as status updates, to the Kubernetes API server, and saves the copy of the Kubernetes objects to
-    /// disk, for as long as the node runs.
+    /// Sends the planned writes, such as status updates, to the Kubernetes API server, and saves
+    /// the copy of the Kubernetes objects to disk, for as long as the node runs.
     pub(crate) async fn write(&self) {
         tokio::join!(self.writer.run(&*self.world), self.copy.run());
     }
 
-    /// Waits until Kubernetes objects or the base configuration have changed, or until `due`. Without `due`, waits at most a minute.
+    /// Waits until Kubernetes objects or the base configuration have changed, or until `due`.
+    /// Without `due`, waits at most a minute.
     pub(crate) async fn wait(&self, due: Option<Instant>) {
         let longest = due.map_or(Duration::from_secs(60), |due| {
             due.saturating_duration_since(self.world.now())
@@ -397,7 +412,8 @@ impl Objects {
         let _ = timeout(longest, self.inbox.changed()).await;
     }
 
-    /// Wakes the task that translates Kubernetes objects, because the base configuration has changed.
+    /// Wakes the task that translates Kubernetes objects, because the base configuration has
+    /// changed.
     pub(crate) fn wake(&self) {
         self.inbox.wake();
     }

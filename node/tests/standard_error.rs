@@ -1,4 +1,5 @@
-//! Tests what an operator reads from the program itself: the lines of its log, and the output and exit codes of its commands.
+//! Tests what an operator reads from the program itself: the lines of its log, and the output and
+//! exit codes of its commands.
 
 #![expect(
     clippy::disallowed_methods,

@@ -1,4 +1,5 @@
-//! The tests of the program itself that need other programs or timers on the real clock. `.ci/run` runs them.
+//! The tests of the program itself that need other programs or timers on the real clock. `.ci/run`
+//! runs them.
 
 #![expect(
     clippy::disallowed_methods,

@@ -1,4 +1,5 @@
-//! Messages between nodes about banned callers, and about strikes (responses that count towards a ban).
+//! Messages between nodes about banned callers, and about strikes (responses that count towards a
+//! ban).
 //!
 //! The wire format is fixed; changing it requires a new kind of frame.
 
@@ -9,7 +10,8 @@ use std::sync::Arc;
 /// The size limit of an encoded message about bans, in bytes.
 pub const BYTES_MAX: usize = 200 << 10;
 
-/// The most strikes (responses that count towards a ban) in one message. `BANS_MAX` is the most bans in one message.
+/// The most strikes (responses that count towards a ban) in one message. `BANS_MAX` is the most
+/// bans in one message.
 pub const STRIKES_MAX: usize = 512;
 pub const BANS_MAX: usize = 256;
 
@@ -19,7 +21,8 @@ pub const TEXT_MAX: usize = 256;
 const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> =
     bincode::config::legacy().with_limit();
 
-/// The caller that a ban applies to: an IP network with the length of its prefix, or a client by its name.
+/// The caller that a ban applies to: an IP network with the length of its prefix, or a client by
+/// its name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bincode::Encode, bincode::Decode)]
 pub enum BanSubject {
     V4(u32, u8),
@@ -34,14 +37,17 @@ pub struct BanKey {
     pub rule: Option<Arc<str>>,
 }
 
-/// The version of a ban, which resolves conflicts between nodes: of two versions, the greater one wins.
+/// The version of a ban, which resolves conflicts between nodes: of two versions, the greater one
+/// wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bincode::Encode, bincode::Decode)]
 pub struct BanVersion {
-    /// The most significant part of a ban's version. Only operators raise it, so their decisions win against those of a ban rule.
+    /// The most significant part of a ban's version. Only operators raise it, so their decisions
+    /// win against those of a ban rule.
     pub generation: u32,
     /// Whether this version bans the caller. False if the ban was lifted.
     pub is_ban: bool,
-    /// When the ban ends, in milliseconds since 1970 by the clock of the node that made it. It is only used to tell versions apart.
+    /// When the ban ends, in milliseconds since 1970 by the clock of the node that made it. It is
+    /// only used to tell versions apart.
     pub ends_at_ms: u64,
 }
 
@@ -51,22 +57,25 @@ pub struct SentBan {
     pub version: BanVersion,
     /// The remaining time of the ban, in milliseconds. Zero if the ban has ended or was lifted.
     pub left_ms: u64,
-    /// How much longer nodes have to remember this version of the ban, even after it has ended or was lifted, in milliseconds.
+    /// How much longer nodes have to remember this version of the ban, even after it has ended or
+    /// was lifted, in milliseconds.
     pub kept_ms: u64,
     pub reason: Option<Arc<str>>,
 }
 
-/// The strikes (responses that count towards a ban) that one node has counted since it sent its last batch.
+/// The strikes (responses that count towards a ban) that one node has counted since it sent its
+/// last batch.
 #[derive(Clone, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
 pub struct StrikeBatch {
-    /// Identifies the node that has counted the strikes (responses that count towards a ban): a random number that it has drawn at its
-    /// start.
+    /// Identifies the node that has counted the strikes (responses that count towards a ban): a
+    /// random number that it has drawn at its start.
     pub origin: u64,
     pub number: u64,
-    /// When this batch of strikes (responses that count towards a ban) was sent, in milliseconds by the monotonic clock of the node that
-    /// has made it.
+    /// When this batch of strikes (responses that count towards a ban) was sent, in milliseconds by
+    /// the monotonic clock of the node that has made it.
     pub sent_ms: u64,
-    /// Whether this batch of strikes (responses that count towards a ban) has been forwarded to another region.
+    /// Whether this batch of strikes (responses that count towards a ban) has been forwarded to
+    /// another region.
     pub has_crossed: bool,
     pub strikes: Vec<(BanKey, u32)>,
 }
@@ -74,14 +83,16 @@ pub struct StrikeBatch {
 #[derive(Clone, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
 pub enum BanMessage {
     Strikes(StrikeBatch),
-    /// The bans that have changed in the sender's ban table after change number `after`, up to change number `upto`.
+    /// The bans that have changed in the sender's ban table after change number `after`, up to
+    /// change number `upto`.
     Changes {
         table: u64,
         after: u64,
         upto: u64,
         bans: Vec<SentBan>,
     },
-    /// Asks a peer to send the changes of its ban table again: the sender lacks those after change number `after`.
+    /// Asks a peer to send the changes of its ban table again: the sender lacks those after change
+    /// number `after`.
     Resend {
         table: u64,
         after: u64,

@@ -1,8 +1,9 @@
-//! The tonic codec for peer messages. Each type of message has its own size limit, which is checked before its bytes
-//! are buffered.
+//! The tonic codec for peer messages. Each type of message has its own size limit, which is checked
+//! before its bytes are buffered.
 //!
-//! tonic reads five bytes, a flag and a length, and refuses messages longer than the limit of the call. Each call
-//! passes its limit to tonic (`PeerClient::max_decoding_message_size`), and the decoder checks it again.
+//! tonic reads five bytes, a flag and a length, and refuses messages longer than the limit of the
+//! call. Each call passes its limit to tonic (`PeerClient::max_decoding_message_size`), and the
+//! decoder checks it again.
 
 use crate::{AskReply, AskRequest, EnrolReply, EnrolRequest, frame};
 use bytes::{Buf, BufMut, Bytes};
@@ -76,8 +77,8 @@ messages! {
     EnrolReply, 256 << 10, field 4 at most PEERS_MAX;
 }
 
-/// Checks the number of items in a list before it is decoded: an item takes at least two bytes on the wire, but far
-/// more in memory.
+/// Checks the number of items in a list before it is decoded: an item takes at least two bytes on
+/// the wire, but far more in memory.
 pub(crate) fn at_most(items_max: usize, list: u32, mut bytes: &[u8]) -> Result<(), Status> {
     let malformed = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
     let mut items = 0;

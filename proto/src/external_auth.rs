@@ -1,4 +1,5 @@
-//! The messages of Envoy's external authorisation (`envoy.service.auth.v3`), and their encoding in a gRPC call.
+//! The messages of Envoy's external authorisation (`envoy.service.auth.v3`), and their encoding in
+//! a gRPC call.
 
 use bytes::Bytes;
 
@@ -23,7 +24,8 @@ pub fn encode(request: &CheckRequest) -> Bytes {
     crate::unary::encode(request)
 }
 
-/// Decodes the `CheckResponse` in a gRPC response body. `None` unless the body is exactly one such message.
+/// Decodes the `CheckResponse` in a gRPC response body. `None` unless the body is exactly one such
+/// message.
 pub fn decode(body: Bytes) -> Option<CheckResponse> {
     crate::unary::decode(body)
 }

@@ -1,4 +1,5 @@
-//! The messages of Envoy's external processing (`envoy.service.ext_proc.v3`), and their encoding in a gRPC stream.
+//! The messages of Envoy's external processing (`envoy.service.ext_proc.v3`), and their encoding in
+//! a gRPC stream.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
@@ -19,8 +20,8 @@ pub use messages::*;
 /// The gRPC path of `Process`, the only method of Envoy's external processing service.
 pub const PROCESS: &str = "/envoy.service.ext_proc.v3.ExternalProcessor/Process";
 
-/// Encodes the bytes to send before an HTTP body of `length` bytes, so that both together are one gRPC message for an external processor.
-/// `is_last` says that no trailers follow.
+/// Encodes the bytes to send before an HTTP body of `length` bytes, so that both together are one
+/// gRPC message for an external processor. `is_last` says that no trailers follow.
 pub fn before_body(is_of_response: bool, length: usize, is_last: bool) -> Bytes {
     let inner = 2 + 1 + encoded_len_varint(length as u64) + length;
     let mut start = BytesMut::new();

@@ -1,4 +1,5 @@
-//! The frames that two nodes exchange over their long-lived connection (link), and the only decoder for them.
+//! The frames that two nodes exchange over their long-lived connection (link), and the only decoder
+//! for them.
 //!
 //! A frame is an envelope of four bytes, whose layout never changes, and a body:
 //!
@@ -9,9 +10,10 @@
 //! | 2, 3 | the kind, little-endian |
 //! | 4 … | the body: protobuf for messages that evolve, a fixed layout for frequent ones |
 //!
-//! Each kind limits the length of its body, which is checked before decoding. A decoded frame takes at most three times
-//! the memory of its bytes: a repeated protobuf field can grow a string, and a short limit item takes the memory of a
-//! long one. A frame of an unknown kind is no error: a newer peer may send it, and it is skipped.
+//! Each kind limits the length of its body, which is checked before decoding. A decoded frame takes
+//! at most three times the memory of its bytes: a repeated protobuf field can grow a string, and a
+//! short limit item takes the memory of a long one. A frame of an unknown kind is no error: a newer
+//! peer may send it, and it is skipped.
 
 use crate::{
     Hello, LinkAsk, Refusal,
@@ -40,10 +42,12 @@ const BEAT: usize = 32;
 /// The length in bytes of the prefix of a gossip message that identifies its gossip group (ring).
 const RING: usize = 1;
 
-/// The length in bytes of the hash over all of the sender's replicated records (the root hash), which precedes a batch of records.
+/// The length in bytes of the hash over all of the sender's replicated records (the root hash),
+/// which precedes a batch of records.
 const ROOT: usize = 16;
 
-/// The size limit of a frame body with replicated records, in bytes. It is kept small because heartbeats wait behind such a frame.
+/// The size limit of a frame body with replicated records, in bytes. It is kept small because
+/// heartbeats wait behind such a frame.
 const RECORDS_MAX: usize = 64 << 10;
 
 /// The size limit of the batch of replicated records in one frame, in bytes.
@@ -67,17 +71,19 @@ pub enum Frame {
     Leave,
     /// A message about rate limits and quotas: usage reports, leases and totals.
     Limits(LimitMessage),
-    /// Replicates records, such as clients and API keys: the root hash over all records of the sender, and some records that the receiver
-    /// may lack. [`crate::records`] decodes them.
+    /// Replicates records, such as clients and API keys: the root hash over all records of the
+    /// sender, and some records that the receiver may lack. [`crate::records`] decodes them.
     Records {
         root: u128,
         batch: Bytes,
     },
     /// Reports or decisions about the load of services. [`crate::load`] decodes them.
     Load(Bytes),
-    /// Messages about concurrency limits: reports of requests in flight, and the share of a limit that a node may use.
+    /// Messages about concurrency limits: reports of requests in flight, and the share of a limit
+    /// that a node may use.
     Slots(Vec<SlotItem>),
-    /// Purges of cached responses, or how far the sender has read each node's log of purges. [`crate::purges`] decodes them.
+    /// Purges of cached responses, or how far the sender has read each node's log of purges.
+    /// [`crate::purges`] decodes them.
     Purges(Bytes),
     /// Bans, or responses that count towards one. [`crate::bans`] decodes them.
     Bans(Bytes),
@@ -101,14 +107,17 @@ pub enum Ring {
 
 /// A heartbeat. Both ends compute the round trip time and the offset of their wall clocks from it.
 ///
-/// The first three fields are readings of a monotonic clock, which only the node that owns the clock can interpret.
+/// The first three fields are readings of a monotonic clock, which only the node that owns the
+/// clock can interpret.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, bincode::Encode, bincode::Decode)]
 pub struct Beat {
     /// When the sender sent this beat, in microseconds of its own clock; never zero.
     pub sent: u64,
-    /// The [`Beat::sent`] value of the last heartbeat that the sender has received from its peer; zero if there was none.
+    /// The [`Beat::sent`] value of the last heartbeat that the sender has received from its peer;
+    /// zero if there was none.
     pub echo: u64,
-    /// The microseconds between the arrival of the heartbeat that `echo` refers to and the sending of this one.
+    /// The microseconds between the arrival of the heartbeat that `echo` refers to and the sending
+    /// of this one.
     pub echo_delay: u64,
     /// The sender's wall clock, in microseconds since 1970.
     pub wall_time: u64,
@@ -150,7 +159,8 @@ pub enum FrameKind {
 pub enum FrameError {
     /// The frame is longer than the limit for all frames, or than that for its kind.
     TooLong { length: usize, max: usize },
-    /// The frame is too short for its four-byte envelope, or for the fixed-size body that its kind has.
+    /// The frame is too short for its four-byte envelope, or for the fixed-size body that its kind
+    /// has.
     TooShort { length: usize },
     /// The frame's envelope names a layout version that no release has written.
     Layout(u8),
@@ -416,7 +426,8 @@ impl fmt::Display for FrameError {
 
 impl std::error::Error for FrameError {}
 
-/// The bincode encoding of frame bodies with a fixed layout: fixed-width little-endian integers, at most [`BEAT`] bytes in all.
+/// The bincode encoding of frame bodies with a fixed layout: fixed-width little-endian integers, at
+/// most [`BEAT`] bytes in all.
 const FIXED: Configuration<LittleEndian, Fixint, Limit<BEAT>> = bincode::config::standard()
     .with_little_endian()
     .with_fixed_int_encoding()

@@ -1,8 +1,10 @@
-//! The protocol between peers: messages, frames, and the size limits that are checked before decoding.
+//! The protocol between peers: messages, frames, and the size limits that are checked before
+//! decoding.
 //!
-//! `proto/shoal/peer/v1/peer.proto` defines the calls and the messages that evolve. [`frame`] encodes and decodes the frames between two
-//! nodes, [`limits`] and [`slots`] the messages about limits, and [`records`] the batches of replicated records. [`codec`] connects
-//! protobuf messages and frames to tonic, with a size limit for each type of message.
+//! `proto/shoal/peer/v1/peer.proto` defines the calls and the messages that evolve. [`frame`]
+//! encodes and decodes the frames between two nodes, [`limits`] and [`slots`] the messages about
+//! limits, and [`records`] the batches of replicated records. [`codec`] connects protobuf messages
+//! and frames to tonic, with a size limit for each type of message.
 
 pub mod bans;
 pub mod cache;
@@ -39,9 +41,10 @@ pub use peer::{
     refusal::Reason,
 };
 
-/// The protocol versions that this build supports on a connection between nodes: the newest, and the one before it.
+/// The protocol versions that this build supports on a connection between nodes: the newest, and
+/// the one before it.
 pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=2;
 
-/// The first protocol with requests in both directions of a link, limit messages that are relayed within a region, and replies whose size
-/// the requesting node chooses.
+/// The first protocol with requests in both directions of a link, limit messages that are relayed
+/// within a region, and replies whose size the requesting node chooses.
 pub const PROTOCOL_TWO_WAY: u32 = 2;

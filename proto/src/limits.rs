@@ -1,7 +1,9 @@
-//! Messages between nodes about the keys of limits, sent as [`Frame::Limits`](crate::frame::Frame::Limits).
+//! Messages between nodes about the keys of limits, sent as
+//! [`Frame::Limits`](crate::frame::Frame::Limits).
 //!
-//! A message holds items about any number of keys. It is either for the peer that receives it, or names its sender and
-//! its recipient and is forwarded, because not all nodes of different regions have a link to each other.
+//! A message holds items about any number of keys. It is either for the peer that receives it, or
+//! names its sender and its recipient and is forwarded, because not all nodes of different regions
+//! have a link to each other.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -11,8 +13,8 @@
 //! | 8 | the sender's incarnation |
 //! | … | items: one byte for the kind, an [`ItemHeader`], and the body |
 //!
-//! All numbers have the width of their type and are little-endian. `cluster::limits` defines what they mean and acts on
-//! them.
+//! All numbers have the width of their type and are little-endian. `cluster::limits` defines what
+//! they mean and acts on them.
 
 use bincode::{
     Decode, Encode,
@@ -26,7 +28,8 @@ pub const BYTES_MAX: usize = 64 << 10;
 /// The longest node name of a rate limit message's sender or recipient, in bytes.
 pub const NAME_MAX: usize = 63;
 
-/// The size of the longest encoded item in a rate limit message, in bytes, including the byte for its kind.
+/// The size of the longest encoded item in a rate limit message, in bytes, including the byte for
+/// its kind.
 pub const ITEM_BYTES_MAX: usize = 1 + 24 + 32;
 
 /// The largest usage of a quota that an item may report.
@@ -43,7 +46,8 @@ pub struct LimitMessage {
     pub hops_left: u8,
     pub from: String,
     pub to: String,
-    /// Identifies the run of the sending node's process. Rate limit items from a later run replace those from the same node's earlier runs.
+    /// Identifies the run of the sending node's process. Rate limit items from a later run replace
+    /// those from the same node's earlier runs.
     pub incarnation: u64,
     pub items: Vec<LimitItem>,
 }
@@ -54,16 +58,18 @@ pub struct LimitItem {
     pub body: ItemBody,
 }
 
-/// The header of an item in a rate limit message: the limit and key that the item is about, and its sequence number.
+/// The header of an item in a rate limit message: the limit and key that the item is about, and its
+/// sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Encode, Decode)]
 pub struct ItemHeader {
-    /// The part of the hash of a limit's name and key values that is used to look the key up. `check` is a second part, which verifies the
-    /// match.
+    /// The part of the hash of a limit's name and key values that is used to look the key up.
+    /// `check` is a second part, which verifies the match.
     pub key: u64,
     pub check: u32,
     /// A hash of the limit's name.
     pub limit: u64,
-    /// The item's sequence number, which orders the items that a node sends about one rate limit key between two restarts.
+    /// The item's sequence number, which orders the items that a node sends about one rate limit
+    /// key between two restarts.
     pub number: u32,
 }
 
@@ -71,7 +77,8 @@ pub struct ItemHeader {
 pub enum ItemBody {
     UsageReport(LimitTerms, UsageReport),
     LeaseGrant(LeaseGrant),
-    /// The number of tokens in a rate limit key's bucket, sent to nodes that have not reported any use of the key.
+    /// The number of tokens in a rate limit key's bucket, sent to nodes that have not reported any
+    /// use of the key.
     LevelHint(f32),
     RegionReport(LimitTerms, RegionReport),
     DecisionRequest(DecisionRequest),
@@ -89,7 +96,8 @@ pub struct LimitTerms {
     pub burst: f32,
 }
 
-/// A node's use of one rate limit key, as reported to the key's owner: the node that coordinates the key in its region.
+/// A node's use of one rate limit key, as reported to the key's owner: the node that coordinates
+/// the key in its region.
 #[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
 pub struct UsageReport {
     /// The rate limit tokens admitted since the node began to count this key; wraps around at 2³².
@@ -98,50 +106,58 @@ pub struct UsageReport {
     pub demand: f32,
     /// How many tokens the node believes to be left in the bucket.
     pub tokens_left: f32,
-    /// The tokens per second of the lease (the node's share of the rate limit) that restricts the node; zero if none does.
+    /// The tokens per second of the lease (the node's share of the rate limit) that restricts the
+    /// node; zero if none does.
     pub lease_rate: f32,
-    /// The value of `admitted` that the rate limit key's coordinating node (its owner) acknowledged last. A new owner may not know of
-    /// anything admitted after it.
+    /// The value of `admitted` that the rate limit key's coordinating node (its owner) acknowledged
+    /// last. A new owner may not know of anything admitted after it.
     pub confirmed: u32,
     /// Whether the node has refused a request for lack of tokens since the previous report.
     pub refused: bool,
 }
 
-/// The reply of the node that coordinates a rate limit key to a [`UsageReport`]: the level of the token bucket, and the reporting node's
-/// share of the limit (its lease).
+/// The reply of the node that coordinates a rate limit key to a [`UsageReport`]: the level of the
+/// token bucket, and the reporting node's share of the limit (its lease).
 #[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
 pub struct LeaseGrant {
-    /// The tokens in the region's bucket for the rate limit key, after subtracting what the node has admitted up to `confirmed`; negative
-    /// if the bucket is in debt.
+    /// The tokens in the region's bucket for the rate limit key, after subtracting what the node
+    /// has admitted up to `confirmed`; negative if the bucket is in debt.
     pub level: f32,
-    /// The last [`UsageReport::admitted`] that the node which coordinates the rate limit key has received.
+    /// The last [`UsageReport::admitted`] that the node which coordinates the rate limit key has
+    /// received.
     pub confirmed: u32,
     pub lease: Lease,
-    /// Whether the lease (the node's share of the rate limit) is in force now. If not, it comes into force once the node that coordinates
-    /// the key has been silent for a while.
+    /// Whether the lease (the node's share of the rate limit) is in force now. If not, it comes
+    /// into force once the node that coordinates the key has been silent for a while.
     pub is_binding: bool,
 }
 
-/// The part of a rate limit that a node may admit without asking the node that coordinates the key (its owner).
+/// The part of a rate limit that a node may admit without asking the node that coordinates the key
+/// (its owner).
 #[derive(Clone, Copy, PartialEq, Default, Debug, Encode, Decode)]
 pub struct Lease {
-    /// The tokens per second that the lease lets the node admit. This limit applies while the key's owner is silent.
+    /// The tokens per second that the lease lets the node admit. This limit applies while the key's
+    /// owner is silent.
     pub rate: f32,
-    /// The fraction of the requested rate limit tokens that may be admitted, from 0 to 1. It replaces the lease's rate where a node's share
-    /// would be less than about one token at a time. Zero if the rate applies.
+    /// The fraction of the requested rate limit tokens that may be admitted, from 0 to 1. It
+    /// replaces the lease's rate where a node's share would be less than about one token at a time.
+    /// Zero if the rate applies.
     pub portion: f32,
 }
 
-/// A region's use of one rate limit key, as the key's owner reports it to the owners of the same key in other regions.
+/// A region's use of one rate limit key, as the key's owner reports it to the owners of the same
+/// key in other regions.
 #[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
 pub struct RegionReport {
-    /// The rate limit tokens that the region has admitted for the key, as far as the node that coordinates the key there knows.
+    /// The rate limit tokens that the region has admitted for the key, as far as the node that
+    /// coordinates the key there knows.
     pub admitted: f64,
     /// The rate limit tokens requested per second for the key in the region.
     pub demand: f32,
     /// The number of tokens in the key's bucket, as far as the reporting node knows.
     pub level: f32,
-    /// How many milliseconds ago the reporting node began to track this rate limit key for its region.
+    /// How many milliseconds ago the reporting node began to track this rate limit key for its
+    /// region.
     pub age: u32,
 }
 
@@ -150,17 +166,19 @@ pub struct RegionReport {
 pub struct DecisionRequest {
     /// The number of tokens that the request takes from the rate limit's bucket.
     pub cost: u32,
-    /// The time until the token bucket is full, in microseconds, as the requesting node last heard from the rate limit key's coordinating
-    /// node. That may have been another node than now.
+    /// The time until the token bucket is full, in microseconds, as the requesting node last heard
+    /// from the rate limit key's coordinating node. That may have been another node than now.
     pub time_to_full_us: u64,
 }
 
 /// The reply to a [`DecisionRequest`]: whether the owner of the rate limit key admits the request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct DecisionReply {
-    /// The sequence number ([`ItemHeader::number`]) of the request for a rate limit decision that this reply answers.
+    /// The sequence number ([`ItemHeader::number`]) of the request for a rate limit decision that
+    /// this reply answers.
     pub request_number: u32,
-    /// Whether the node that coordinates the key has this rate limit. If not, the requesting node decides by itself.
+    /// Whether the node that coordinates the key has this rate limit. If not, the requesting node
+    /// decides by itself.
     pub has_limit: bool,
     pub granted: bool,
     /// The time until the bucket is full, in microseconds.
@@ -170,8 +188,8 @@ pub struct DecisionReply {
 /// What a member has used of a quota, reported by itself or by another node that has learned it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct QuotaUsed {
-    /// Identifies the quota's window: its start in seconds since 1970, times 2³¹, plus a number that encodes when the key was last reset
-    /// within the window.
+    /// Identifies the quota's window: its start in seconds since 1970, times 2³¹, plus a number
+    /// that encodes when the key was last reset within the window.
     pub window_start: u64,
     /// A hash of the member's name.
     pub member: u64,
@@ -190,7 +208,8 @@ pub struct QuotaTotal {
 /// Tells a node that an operator has reset the count of one key of a rate limit or quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct KeyReset {
-    /// The quota's window after the reset, encoded as in [`QuotaUsed::window_start`]; 0 if the limit is no quota.
+    /// The quota's window after the reset, encoded as in [`QuotaUsed::window_start`]; 0 if the
+    /// limit is no quota.
     pub stamp: u64,
 }
 
@@ -205,16 +224,18 @@ pub struct QuotaRow {
 const ROW: usize = 24 + 24;
 
 impl QuotaRow {
-    /// The value of [`member`](QuotaUsed::member) in the stored quota rows that have this node's own usage.
+    /// The value of [`member`](QuotaUsed::member) in the stored quota rows that have this node's
+    /// own usage.
     pub const THIS_NODE: u64 = 0;
 
-    /// Set in the [window start](QuotaUsed::window_start) of a stored quota row that has the usage of all other nodes together. A node that
-    /// does not track each node's usage of a key knows only this sum. Version 0.1.0 takes such a row for one of another window and ignores
-    /// it.
+    /// Set in the [window start](QuotaUsed::window_start) of a stored quota row that has the usage
+    /// of all other nodes together. A node that does not track each node's usage of a key knows
+    /// only this sum. Version 0.1.0 takes such a row for one of another window and ignores it.
     pub const OTHER_NODES_FLAG: u64 = 1 << 63;
 
-    /// Converts stored rows of quota usage for another node's disk. What this node stored about itself becomes usage of `member`. The sum
-    /// of all other nodes is dropped, because it includes the node that gets the rows.
+    /// Converts stored rows of quota usage for another node's disk. What this node stored about
+    /// itself becomes usage of `member`. The sum of all other nodes is dropped, because it includes
+    /// the node that gets the rows.
     pub fn for_other_node(rows: Vec<Self>, member: u64) -> Vec<Self> {
         let kept = rows
             .into_iter()
@@ -239,7 +260,8 @@ impl QuotaRow {
         bytes.to_vec()
     }
 
-    /// Decodes stored quota rows. Returns `None` for bytes that [`QuotaRow::write_all`] did not write.
+    /// Decodes stored quota rows. Returns `None` for bytes that [`QuotaRow::write_all`] did not
+    /// write.
     pub fn read_all(bytes: &[u8]) -> Option<Vec<Self>> {
         let (rows, rest) = bytes.as_chunks::<ROW>();
         if rest.is_empty() {
@@ -266,8 +288,8 @@ impl LimitMessage {
             + self.items.iter().map(|item| item.size()).sum::<usize>()
     }
 
-    /// Encodes the message into a buffer. Skips items with invalid numbers: a peer would reject the whole message because of one of them,
-    /// and close the link.
+    /// Encodes the message into a buffer. Skips items with invalid numbers: a peer would reject the
+    /// whole message because of one of them, and close the link.
     pub(crate) fn write(&self, into: &mut BytesMut) -> Result<(), String> {
         into.put_u8(self.hops_left);
         for name in [&self.from, &self.to] {
@@ -386,7 +408,8 @@ impl ItemBody {
         }
     }
 
-    /// Whether the numbers of this item of a rate limit message are in the range that a correct node sends.
+    /// Whether the numbers of this item of a rate limit message are in the range that a correct
+    /// node sends.
     fn is_sound(&self) -> bool {
         let amount = |number: f32| number.is_finite() && number >= 0.0;
         let terms = |terms: &LimitTerms| {

@@ -1,7 +1,8 @@
-//! Overload control messages between the nodes of a region. Each node reports the load that it has measured for each service, and one node
-//! sends load shedding decisions to all.
+//! Overload control messages between the nodes of a region. Each node reports the load that it has
+//! measured for each service, and one node sends load shedding decisions to all.
 //!
-//! The wire format is fixed; changing it requires a new kind of frame. Services and routes are identified by hashes of their names.
+//! The wire format is fixed; changing it requires a new kind of frame. Services and routes are
+//! identified by hashes of their names.
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bytes::Bytes;
@@ -18,11 +19,13 @@ pub const CLASSES: usize = 4;
 /// The most routes in one load report or load shedding decision.
 pub const ROUTES_MAX: usize = 256;
 
-/// The bincode encoding of load messages. Its limit also bounds the memory of a decoded message, whose lists take three times their bytes.
+/// The bincode encoding of load messages. Its limit also bounds the memory of a decoded message,
+/// whose lists take three times their bytes.
 const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> =
     bincode::config::legacy().with_limit();
 
-/// The encoded size of an empty load message, and of a load report or decision without the items of its lists, in bytes.
+/// The encoded size of an empty load message, and of a load report or decision without the items of
+/// its lists, in bytes.
 const OVERHEAD: usize = 64;
 
 #[derive(Clone, PartialEq, Debug, bincode::Encode, bincode::Decode)]
@@ -31,7 +34,8 @@ pub enum LoadMessage {
     Decisions(Vec<LoadDecision>),
 }
 
-/// The load that one node has measured for one service since its last report: request counts and latencies.
+/// The load that one node has measured for one service since its last report: request counts and
+/// latencies.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bincode::Encode, bincode::Decode)]
 pub struct LoadReport {
     pub service: u64,
@@ -39,21 +43,25 @@ pub struct LoadReport {
     pub span: u32,
     /// Requests that wait for the head of a response now.
     pub in_flight: u32,
-    /// The number of requests that load shedding has let pass: it refused them neither for their importance class and cohort (hash bucket)
-    /// of callers, nor for a long queue. Limits may have refused them afterwards.
+    /// The number of requests that load shedding has let pass: it refused them neither for their
+    /// importance class and cohort (hash bucket) of callers, nor for a long queue. Limits may have
+    /// refused them afterwards.
     pub passed: u32,
     /// Requests that were sent to the service.
     pub started: u32,
     /// The number of requests that the service has answered, or that have failed.
     pub ended: u32,
-    /// The number of ended requests that were not answered in time, or whose callers have gone. The service may still work on them.
+    /// The number of ended requests that were not answered in time, or whose callers have gone. The
+    /// service may still work on them.
     pub given_up: u32,
-    /// The numbers of all requests that have arrived, by importance class and cohort of callers. The index is `class * COHORTS + cohort`.
+    /// The numbers of all requests that have arrived, by importance class and cohort of callers.
+    /// The index is `class * COHORTS + cohort`.
     pub arrivals: Vec<(u16, u32)>,
     pub routes: Vec<RouteTimes>,
 }
 
-/// The count and total latency of one route's requests. Only requests that count towards the service's latency are included.
+/// The count and total latency of one route's requests. Only requests that count towards the
+/// service's latency are included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
 pub struct RouteTimes {
     pub route: u64,
@@ -62,8 +70,8 @@ pub struct RouteTimes {
     pub micros: u64,
 }
 
-/// The load shedding decision that all nodes of a region follow for one service. It also has the measurements that any node needs to go on
-/// deciding alone.
+/// The load shedding decision that all nodes of a region follow for one service. It also has the
+/// measurements that any node needs to go on deciding alone.
 #[derive(Clone, PartialEq, Debug, Default, bincode::Encode, bincode::Decode)]
 pub struct LoadDecision {
     pub service: u64,
@@ -72,16 +80,19 @@ pub struct LoadDecision {
     /// The service's current requests per second. `usual_rate` is the same under normal load.
     pub rate: f32,
     pub usual_rate: f32,
-    /// The number of all requests in flight at the service. `standing` is that of requests that do not count towards its latency, such as
-    /// long polls.
+    /// The number of all requests in flight at the service. `standing` is that of requests that do
+    /// not count towards its latency, such as long polls.
     pub in_flight: f32,
     pub standing: f32,
-    /// The service's recent mean time to a response head, in seconds. `usual_latency` is that of the same requests under normal load.
+    /// The service's recent mean time to a response head, in seconds. `usual_latency` is that of
+    /// the same requests under normal load.
     pub latency: f32,
     pub usual_latency: f32,
-    /// The latency of each route under normal load, in microseconds, by the route's hash. Only routes with recent requests are listed.
+    /// The latency of each route under normal load, in microseconds, by the route's hash. Only
+    /// routes with recent requests are listed.
     pub bases: Vec<(u64, u32)>,
-    /// The service's capacity, and which requests to refuse. `None` unless the service is overloaded.
+    /// The service's capacity, and which requests to refuse. `None` unless the service is
+    /// overloaded.
     pub limit: Option<LoadLimit>,
 }
 
@@ -93,15 +104,17 @@ pub struct LoadLimit {
     pub in_flight: f32,
     /// The fraction of all requests to the overloaded service that load shedding refuses.
     pub refused: f32,
-    /// The importance class at which load shedding cuts off: requests of lower classes are refused, and those of higher ones pass.
+    /// The importance class at which load shedding cuts off: requests of lower classes are refused,
+    /// and those of higher ones pass.
     pub class: u8,
-    /// For each cohort (hash bucket) of callers, the fraction of its requests of importance `class` that load shedding lets pass, where
-    /// `u16::MAX` means all.
+    /// For each cohort (hash bucket) of callers, the fraction of its requests of importance `class`
+    /// that load shedding lets pass, where `u16::MAX` means all.
     pub passing: Vec<u16>,
 }
 
 impl LoadMessage {
-    /// Decodes a load message. `None` if the bytes are no such message, or if one of its numbers is out of range.
+    /// Decodes a load message. `None` if the bytes are no such message, or if one of its numbers is
+    /// out of range.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (message, _) = bincode::decode_from_slice(bytes, FIXED).ok()?;
         let is_valid = match &message {
@@ -111,7 +124,8 @@ impl LoadMessage {
         is_valid.then_some(message)
     }
 
-    /// Encodes the load reports or decisions as the bodies of as many frames as are needed; none for an empty list.
+    /// Encodes the load reports or decisions as the bodies of as many frames as are needed; none
+    /// for an empty list.
     pub fn encode(self) -> Vec<Bytes> {
         let messages: Vec<_> = match self {
             Self::Reports(reports) => {
@@ -136,7 +150,8 @@ impl LoadMessage {
     }
 }
 
-/// Splits load reports or decisions into batches that each fit one message. `size` returns the length of the lists within an item.
+/// Splits load reports or decisions into batches that each fit one message. `size` returns the
+/// length of the lists within an item.
 fn batches<T>(items: Vec<T>, size: impl Fn(&T) -> usize) -> impl Iterator<Item = Vec<T>> {
     let mut items = items.into_iter().peekable();
     std::iter::from_fn(move || {

@@ -1,5 +1,5 @@
-//! An OTLP collector's response to an export of traces or logs: `ExportTraceServiceResponse` and `ExportLogsServiceResponse`, which have
-//! the same format.
+//! An OTLP collector's response to an export of traces or logs: `ExportTraceServiceResponse` and
+//! `ExportLogsServiceResponse`, which have the same format.
 
 use prost::Message as _;
 
@@ -15,7 +15,8 @@ pub struct PartialSuccess {
     /// The number of spans or log records that the collector has rejected.
     #[prost(int64, tag = "1")]
     pub rejected: i64,
-    /// The collector's reason for rejecting items. It may also be set as a warning if none was rejected.
+    /// The collector's reason for rejecting items. It may also be set as a warning if none was
+    /// rejected.
     #[prost(string, tag = "2")]
     pub error_message: String,
 }

@@ -1,6 +1,7 @@
 //! Messages between nodes about purges of cached responses.
 //!
-//! The wire format is fixed; changing it requires a new kind of frame. Each node numbers its purges from 0 in a log, which has a random id.
+//! The wire format is fixed; changing it requires a new kind of frame. Each node numbers its purges
+//! from 0 in a log, which has a random id.
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bytes::Bytes;
@@ -8,10 +9,12 @@ use bytes::Bytes;
 /// The size limit of an encoded message about cache purges, in bytes.
 pub const BYTES_MAX: usize = 66 << 10;
 
-/// The most purge logs whose positions one message lists. Each node numbers its cache purges in a log of its own.
+/// The most purge logs whose positions one message lists. Each node numbers its cache purges in a
+/// log of its own.
 pub const LOGS_MAX: usize = 4096;
 
-/// The maximum number of purges in one message. Each batch in the message counts as [`BATCH_COST`] additional purges.
+/// The maximum number of purges in one message. Each batch in the message counts as [`BATCH_COST`]
+/// additional purges.
 pub const PURGES_MAX: usize = 4096;
 pub const BATCH_COST: usize = 4;
 
@@ -24,7 +27,8 @@ pub struct Purge(u64);
 
 #[derive(Clone, PartialEq, Eq, Debug, bincode::Encode, bincode::Decode)]
 pub enum PurgeMessage {
-    /// For each log of cache purges that the sender knows: its id, and the number of the first purge that the sender lacks.
+    /// For each log of cache purges that the sender knows: its id, and the number of the first
+    /// purge that the sender lacks.
     Positions(Vec<(u64, u64)>),
     Batches(Vec<PurgeBatch>),
 }
@@ -34,7 +38,8 @@ pub enum PurgeMessage {
 pub struct PurgeBatch {
     pub log: u64,
     pub first: u64,
-    /// Whether `first` is the oldest cache purge that the sender still has of this log, because it has discarded the earlier ones.
+    /// Whether `first` is the oldest cache purge that the sender still has of this log, because it
+    /// has discarded the earlier ones.
     pub is_oldest: bool,
     /// How long ago the last cache purge in this purge log was made, in seconds.
     pub idle: u32,
@@ -42,7 +47,8 @@ pub struct PurgeBatch {
 }
 
 impl Purge {
-    /// Creates a cache purge for a tag's hash. Soft purges make responses stale; others remove them.
+    /// Creates a cache purge for a tag's hash. Soft purges make responses stale; others remove
+    /// them.
     pub const fn new(tag: u64, is_soft: bool) -> Self {
         Self(tag & !1 | is_soft as u64)
     }

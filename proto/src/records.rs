@@ -1,5 +1,5 @@
-//! Batches of replicated records, such as clients and API keys, as they are sent and stored: each record is prefixed with its length in
-//! four bytes, little-endian.
+//! Batches of replicated records, such as clients and API keys, as they are sent and stored: each
+//! record is prefixed with its length in four bytes, little-endian.
 
 use crate::{Record, codec::at_most};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -8,7 +8,8 @@ use prost::Message;
 /// The size limit of an encoded replicated record, such as a client or an API key, in bytes.
 pub const BYTES_MAX: usize = 16 << 10;
 
-/// The most field groups in a replicated record, such as an API key. Each group is replaced as a whole, and the later write wins.
+/// The most field groups in a replicated record, such as an API key. Each group is replaced as a
+/// whole, and the later write wins.
 pub const GROUPS_MAX: usize = 16;
 
 const LENGTH: usize = 4;
@@ -17,8 +18,8 @@ const LENGTH: usize = 4;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MalformedRecord;
 
-/// Decodes one replicated record. Its field groups are counted before they are decoded, so that a record takes little more memory than its
-/// bytes.
+/// Decodes one replicated record. Its field groups are counted before they are decoded, so that a
+/// record takes little more memory than its bytes.
 pub fn read(bytes: &[u8]) -> Result<Record, MalformedRecord> {
     if bytes.len() > BYTES_MAX {
         return Err(MalformedRecord);
@@ -41,7 +42,8 @@ pub fn write_batch<'a>(records: impl IntoIterator<Item = &'a Bytes>) -> Bytes {
     into.freeze()
 }
 
-/// Decodes the replicated records of a batch one after the other. Ends at the first record that is cut off.
+/// Decodes the replicated records of a batch one after the other. Ends at the first record that is
+/// cut off.
 pub fn read_batch(batch: &[u8]) -> impl Iterator<Item = Result<Record, MalformedRecord>> {
     let mut rest = Some(batch);
     std::iter::from_fn(move || {

@@ -1,5 +1,6 @@
-//! The `google.rpc.Status` that gRPC callers get in `grpc-status-details-bin`, with the reason for a rejection and the delay before a
-//! retry. OTLP collectors send their retry delay in the same format.
+//! The `google.rpc.Status` that gRPC callers get in `grpc-status-details-bin`, with the reason for
+//! a rejection and the delay before a retry. OTLP collectors send their retry delay in the same
+//! format.
 
 use prost::Message as _;
 use std::time::Duration;
@@ -94,7 +95,8 @@ impl CallRejection<'_> {
     }
 }
 
-/// The wait that the `RetryInfo` of an encoded `google.rpc.Status` asks for; zero if it names none. `None` without a `RetryInfo`.
+/// The wait that the `RetryInfo` of an encoded `google.rpc.Status` asks for; zero if it names none.
+/// `None` without a `RetryInfo`.
 pub fn retry_delay(status: &[u8]) -> Option<Duration> {
     let details = Status::decode(status).ok()?.details;
     let info = details

@@ -1,6 +1,8 @@
-//! Items that nodes exchange about concurrency limits, sent as [`Frame::Slots`](crate::frame::Frame::Slots).
+//! Items that nodes exchange about concurrency limits, sent as
+//! [`Frame::Slots`](crate::frame::Frame::Slots).
 //!
-//! Each item names its sender and its recipient, so that a node which forwards between regions can put those of many nodes into one frame.
+//! Each item names its sender and its recipient, so that a node which forwards between regions can
+//! put those of many nodes into one frame.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -20,7 +22,8 @@ pub const ITEM_BYTES: usize = 64;
 /// The most items about concurrency limits in one frame.
 pub const ITEMS_MAX: usize = 1_024;
 
-/// The value of a node's share of a concurrency limit which means that only the limit itself restricts the node.
+/// The value of a node's share of a concurrency limit which means that only the limit itself
+/// restricts the node.
 pub const UNRESTRICTED: u32 = u32::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,47 +31,55 @@ pub struct SlotItem {
     pub from: u64,
     pub to: u64,
     pub hops_left: u8,
-    /// Identifies a key of a concurrency limit by two parts of a hash of the limit's name and the key's values.
+    /// Identifies a key of a concurrency limit by two parts of a hash of the limit's name and the
+    /// key's values.
     pub key: (u64, u32),
     pub body: SlotBody,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SlotBody {
-    /// Announces that the sender enforces concurrency limits, and may coordinate (own) their keys. The item's key has no meaning.
+    /// Announces that the sender enforces concurrency limits, and may coordinate (own) their keys.
+    /// The item's key has no meaning.
     Presence,
     Report(SlotReport),
     Grant(SlotGrant),
 }
 
-/// A node's use of one key of a concurrency limit, as reported to the node that coordinates the key (its owner).
+/// A node's use of one key of a concurrency limit, as reported to the node that coordinates the key
+/// (its owner).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SlotReport {
-    /// The concurrency limit that applied to the node's last request for this key; 0 if it had none.
+    /// The concurrency limit that applied to the node's last request for this key; 0 if it had
+    /// none.
     pub limit: u32,
     /// The number of the node's requests in flight for this key of the concurrency limit.
     pub held: u32,
-    /// The number of the node's requests in flight under the concurrency limit that will likely still be running when other nodes learn of
-    /// them.
+    /// The number of the node's requests in flight under the concurrency limit that will likely
+    /// still be running when other nodes learn of them.
     pub lasting: u32,
     /// The most slots of the concurrency limit that the node could have used lately.
     pub wanted: u32,
     /// The number of requests that the node has admitted since its previous report.
     pub admitted: u32,
     pub refused: u32,
-    /// The share of the concurrency limit that is in force at the reporting node. Its `number` is 0 if it was granted by another node than
-    /// the one that coordinates the key now (its owner).
+    /// The share of the concurrency limit that is in force at the reporting node. Its `number` is 0
+    /// if it was granted by another node than the one that coordinates the key now (its owner).
     pub grant: SlotGrant,
 }
 
-/// The share of a concurrency limit that the node which coordinates a key (its owner) grants to one node.
+/// The share of a concurrency limit that the node which coordinates a key (its owner) grants to one
+/// node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlotGrant {
-    /// The node's share of the concurrency limit: it admits a request while it has fewer than this in flight.
+    /// The node's share of the concurrency limit: it admits a request while it has fewer than this
+    /// in flight.
     pub share: u32,
-    /// Identifies this grant of a node's share of a concurrency limit. It changes whenever the share rises.
+    /// Identifies this grant of a node's share of a concurrency limit. It changes whenever the
+    /// share rises.
     pub number: u32,
-    /// Whether the slots of the concurrency limit are divided among the nodes, so that no other node may use this share.
+    /// Whether the slots of the concurrency limit are divided among the nodes, so that no other
+    /// node may use this share.
     pub is_divided: bool,
 }
 
@@ -123,7 +134,8 @@ impl SlotItem {
         .for_each(|number| into.put_u32_le(number));
     }
 
-    /// Decodes the items about concurrency limits in a frame. Returns `None` if the last item is incomplete.
+    /// Decodes the items about concurrency limits in a frame. Returns `None` if the last item is
+    /// incomplete.
     pub(crate) fn read_all(bytes: &[u8]) -> Option<Vec<Self>> {
         let (whole, rest) = bytes.as_chunks::<ITEM_BYTES>();
         let mut items = Vec::with_capacity(whole.len());

@@ -3,7 +3,8 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::Message;
 
-/// The length in bytes of the prefix of a gRPC message: a flag for compression, and the message's length.
+/// The length in bytes of the prefix of a gRPC message: a flag for compression, and the message's
+/// length.
 const PREFIX: usize = 5;
 
 pub fn encode(message: &impl Message) -> Bytes {
@@ -15,7 +16,8 @@ pub fn encode(message: &impl Message) -> Bytes {
     body.freeze()
 }
 
-/// Decodes the body of a unary gRPC request or response. `None` for anything but one whole message that is not compressed.
+/// Decodes the body of a unary gRPC request or response. `None` for anything but one whole message
+/// that is not compressed.
 pub fn decode<M: Message + Default>(body: Bytes) -> Option<M> {
     let (prefix, message) = body.split_first_chunk::<PREFIX>()?;
     let [compressed, length @ ..] = *prefix;

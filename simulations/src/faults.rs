@@ -1,7 +1,7 @@
 //! Faults of links in the smoke scenario, drawn from the seed before the run begins.
 //!
-//! Each seed switches kinds of faults on and off, so that some runs have one kind and some a mixture. Runs without
-//! faults are the strictest: no error of the node is excused in them.
+//! Each seed switches kinds of faults on and off, so that some runs have one kind and some a
+//! mixture. Runs without faults are the strictest: no error of the node is excused in them.
 
 use crate::{rng::SeededRng, trace::Trace};
 use std::{fmt, time::Duration};
@@ -34,7 +34,8 @@ pub(crate) struct LinkFault {
 pub(crate) enum LinkFaultKind {
     /// Messages in both directions are held back until the fault ends.
     Stall,
-    /// Messages in both directions are lost. The simulated TCP does not retransmit: a connection that loses bytes stays silent.
+    /// Messages in both directions are lost. The simulated TCP does not retransmit: a connection
+    /// that loses bytes stays silent.
     Cut,
     /// Like `Cut`, but only from the first host to the second.
     OneWayCut,
@@ -53,8 +54,8 @@ impl LinkFaults {
         Self(Vec::new())
     }
 
-    /// Draws up to two faults of each kind on each link, which begin within `within`. The link to the caller only
-    /// stalls, because the node cannot answer a request that it never gets.
+    /// Draws up to two faults of each kind on each link, which begin within `within`. The link to
+    /// the caller only stalls, because the node cannot answer a request that it never gets.
     pub(crate) fn draw(rng: &mut SeededRng, within: Duration) -> Self {
         let mut faults = Vec::new();
         let last = within.as_millis() as u64;
@@ -80,7 +81,8 @@ impl LinkFaults {
                 });
             }
         }
-        // turmoil has one state for each direction of a link, so overlapping faults would end each other.
+        // turmoil has one state for each direction of a link, so overlapping faults would end each
+        // other.
         faults.sort_by_key(|fault| fault.begins);
         let mut link_free_at = Duration::ZERO;
         faults.retain(|fault| {
@@ -136,8 +138,8 @@ impl LinkFaults {
             .unwrap_or_default()
     }
 
-    /// Whether a fault may have delayed the service's answers between `from` and `to`. A connection that lost bytes
-    /// stays silent, so a cut counts for the rest of the run.
+    /// Whether a fault may have delayed the service's answers between `from` and `to`. A connection
+    /// that lost bytes stays silent, so a cut counts for the rest of the run.
     pub(crate) fn may_delay_service(&self, from: Duration, to: Duration) -> bool {
         let mut service_faults = self
             .0

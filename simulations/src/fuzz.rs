@@ -1,11 +1,13 @@
 //! A fuzzer for everything that reads bytes from a peer.
 //!
-//! Each [target](targets) starts with valid inputs, which a seed mutates (`mutation`). The target reads each input as a
-//! node would, and checks that nothing panics, that memory stays below four times the input plus 64 KiB, that reading
-//! is fast, and that a decoded value encodes to something that decodes to the same value. An input that breaks a check
-//! is reduced (`smallest`) and printed with the command that repeats it.
+//! Each [target](targets) starts with valid inputs, which a seed mutates (`mutation`). The target
+//! reads each input as a node would, and checks that nothing panics, that memory stays below four
+//! times the input plus 64 KiB, that reading is fast, and that a decoded value encodes to something
+//! that decodes to the same value. An input that breaks a check is reduced (`smallest`) and printed
+//! with the command that repeats it.
 //!
-//! Inputs that are accepted, or that reach new code in an instrumented build (`coverage`), are mutated further.
+//! Inputs that are accepted, or that reach new code in an instrumented build (`coverage`), are
+//! mutated further.
 
 mod coverage;
 mod meter;
@@ -38,7 +40,8 @@ use targets::{FuzzTarget, ReadResult, TargetReader};
 const MEMORY_FACTOR: usize = 4;
 const MEMORY_EXTRA: usize = 64 << 10;
 
-/// CPU time for one input. Unoptimised builds take some tens of milliseconds for the longest inputs.
+/// CPU time for one input. Unoptimised builds take some tens of milliseconds for the longest
+/// inputs.
 const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// CPU time for reducing one input.
@@ -89,7 +92,8 @@ pub(crate) fn fuzz(options: &FuzzOptions) -> Result<(), SimError> {
     }
 }
 
-/// Reads one input and prints the result. The input is hexadecimal digits, or `-` for standard input.
+/// Reads one input and prints the result. The input is hexadecimal digits, or `-` for standard
+/// input.
 pub(crate) fn read_one(name: TargetName, hex: &str) -> Result<(), SimError> {
     shim::prove().map_err(SimError::Shim)?;
     let mut digits = hex.to_owned();
@@ -350,7 +354,8 @@ impl FuzzStatistics {
     }
 }
 
-/// Ends the process if one input never ends. Time in which the whole process was stopped does not count.
+/// Ends the process if one input never ends. Time in which the whole process was stopped does not
+/// count.
 #[expect(
     clippy::disallowed_methods,
     reason = "the watcher needs real time to notice an endless input"

@@ -1,8 +1,9 @@
-//! A simulated network that runs only gossip, not whole nodes: many members in one process, without sockets, on tokio's paused clock.
+//! A simulated network that runs only gossip, not whole nodes: many members in one process, without
+//! sockets, on tokio's paused clock.
 //!
-//! Messages have a latency, which is higher between regions, and some are lost. A message between regions needs a link. Only the links that
-//! `cluster::topology` asks for exist, so that gossip cannot depend on any other. A member's only initial link is to a seed node in another
-//! region.
+//! Messages have a latency, which is higher between regions, and some are lost. A message between
+//! regions needs a link. Only the links that `cluster::topology` asks for exist, so that gossip
+//! cannot depend on any other. A member's only initial link is to a seed node in another region.
 
 use crate::rng::SeededRng;
 use bytes::Bytes;
@@ -207,7 +208,8 @@ impl GossipNetwork {
 }
 
 impl NetworkState {
-    /// The next message that is due before `until`, with its recipient if that exists and can be reached.
+    /// The next message that is due before `until`, with its recipient if that exists and can be
+    /// reached.
     fn take(&mut self, until: Instant) -> Option<(InFlightGossip, Option<Arc<Gossip>>)> {
         let first = self
             .in_flight

@@ -52,9 +52,11 @@ pub(crate) struct Exchange {
     pub(crate) reused: u32,
     /// The service misbehaved in a way that the node may answer with an error.
     pub(crate) service_misbehaved: bool,
-    /// The service closed its connection, or stopped sending, while it may have been answering this request.
+    /// The service closed its connection, or stopped sending, while it may have been answering this
+    /// request.
     pub(crate) cut: bool,
-    /// The node crashed before it answered, or so soon after that the access log may lack the request.
+    /// The node crashed before it answered, or so soon after that the access log may lack the
+    /// request.
     pub(crate) crashed: bool,
 }
 
@@ -190,7 +192,8 @@ impl History {
         self.update(id, |exchange| exchange.given_up = true);
     }
 
-    /// `reused` says whether the connection had carried another request before. Returns how often the request has arrived so far.
+    /// `reused` says whether the connection had carried another request before. Returns how often
+    /// the request has arrived so far.
     pub(crate) fn arrived(&self, host: &str, id: Id, reused: bool) -> u32 {
         self.trace.line(host, format_args!("{id} arrives"));
         let mut arrivals = 0;
@@ -222,8 +225,8 @@ impl History {
         self.update(id, |exchange| exchange.service_misbehaved = true);
     }
 
-    /// The service answers a request before it has read all of it, and closes the connection without announcing it. By
-    /// then the node may have sent another request on the connection.
+    /// The service answers a request before it has read all of it, and closes the connection
+    /// without announcing it. By then the node may have sent another request on the connection.
     pub(crate) fn service_interrupted(&self, id: Id) {
         self.service_misbehaved(id, "is interrupted");
         self.record().closed_by_service.push(shim::elapsed());
@@ -235,7 +238,8 @@ impl History {
         self.update(id, |exchange| exchange.cut = true);
     }
 
-    /// The node that this caller uses has crashed. Answers after `known` may be missing from its access log.
+    /// The node that this caller uses has crashed. Answers after `known` may be missing from its
+    /// access log.
     pub(crate) fn crashed(&self, caller: u32, known: Duration) {
         let first = Id { caller, number: 0 };
         let last = Id {
@@ -264,14 +268,16 @@ impl History {
         self.trace.line("panic", &text);
         // The panic may have begun while the record was locked.
         if let Ok(mut record) = self.record.try_lock() {
-            // redb panics if a file lost synced data. The node catches that and treats it as a damaged file.
+            // redb panics if a file lost synced data. The node catches that and treats it as a
+            // damaged file.
             if !(record.disks_lose_data && place.contains("/redb-")) {
                 record.panics.push(text);
             }
         }
     }
 
-    /// Records the threads of this process. The order in which other threads run does not depend on the seed.
+    /// Records the threads of this process. The order in which other threads run does not depend on
+    /// the seed.
     #[expect(
         clippy::disallowed_methods,
         reason = "threads are listed in the kernel's files, not on a simulated disk"

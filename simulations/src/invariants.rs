@@ -1,4 +1,5 @@
-//! The invariants that apply to every simulation run. Each has a number, a description and a function that checks it.
+//! The invariants that apply to every simulation run. Each has a number, a description and a
+//! function that checks it.
 
 use crate::{
     faults::LinkFaults,
@@ -37,7 +38,8 @@ struct RunInvariant {
     check: fn(&FinishedRun<'_>) -> Result<(), String>,
 }
 
-/// The invariant that looks for causes of errors only among faults of links and misbehaviour of the service.
+/// The invariant that looks for causes of errors only among faults of links and misbehaviour of the
+/// service.
 pub(crate) const EXCUSED_ERRORS: u32 = 3;
 
 const ALL: [RunInvariant; 12] = [
@@ -246,8 +248,9 @@ fn deadline(run: &FinishedRun<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that no time window admits more than the rate limit allows. An admission happens at an unknown time between request and response,
-/// so a window counts only requests that are completely inside it. That can be too few, but never too many.
+/// Checks that no time window admits more than the rate limit allows. An admission happens at an
+/// unknown time between request and response, so a window counts only requests that are completely
+/// inside it. That can be too few, but never too many.
 fn limit_holds(run: &FinishedRun<'_>) -> Result<(), String> {
     let admitted: Vec<(Duration, Duration)> = admitted(run).collect();
     for (from, _) in &admitted {
@@ -270,7 +273,8 @@ fn limit_holds(run: &FinishedRun<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Request and response times of all requests that may have taken a token. Whether a request took one is unknown if its caller gave up.
+/// Request and response times of all requests that may have taken a token. Whether a request took
+/// one is unknown if its caller gave up.
 fn perhaps_admitted(run: &FinishedRun<'_>) -> impl Iterator<Item = (Duration, Duration)> {
     let given_up = run
         .exchanges()
@@ -278,9 +282,9 @@ fn perhaps_admitted(run: &FinishedRun<'_>) -> impl Iterator<Item = (Duration, Du
     admitted(run).chain(given_up.map(|(_, exchange)| (exchange.asked, Duration::MAX)))
 }
 
-/// A refusal is correct if there is a window in which one more request would have exceeded the limit. The window begins
-/// with an admission and ends with the refusal. It is taken as short as possible, and counts every request that may
-/// have been admitted in it.
+/// A refusal is correct if there is a window in which one more request would have exceeded the
+/// limit. The window begins with an admission and ends with the refusal. It is taken as short as
+/// possible, and counts every request that may have been admitted in it.
 fn refusals_are_due(run: &FinishedRun<'_>) -> Result<(), String> {
     let admitted: Vec<(Duration, Duration)> = perhaps_admitted(run).collect();
     for (id, refused) in run.exchanges().filter(|(_, exchange)| exchange.refused()) {
@@ -306,8 +310,8 @@ fn refusals_are_due(run: &FinishedRun<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the `Retry-After` of refusals. Assumes that the bucket was as full as possible: each admission happened as early as possible, and
-/// pending requests were admitted after the refusal.
+/// Checks the `Retry-After` of refusals. Assumes that the bucket was as full as possible: each
+/// admission happened as early as possible, and pending requests were admitted after the refusal.
 fn retry_after_is_right(run: &FinishedRun<'_>) -> Result<(), String> {
     let interval = 1.0 / run.promises.rate_per_second as f64;
     let mut admitted: Vec<(Duration, Duration)> = admitted(run).collect();
@@ -358,7 +362,8 @@ fn admitted(run: &FinishedRun<'_>) -> impl Iterator<Item = (Duration, Duration)>
 
 fn arrivals(run: &FinishedRun<'_>) -> Result<(), String> {
     for (id, exchange) in run.exchanges() {
-        // An attempt on a reused connection that was closed as idle is repeated on a new connection.
+        // An attempt on a reused connection that was closed as idle is repeated on a new
+        // connection.
         let most = if exchange.method == Method::GET {
             run.promises.attempts + exchange.reused
         } else {
@@ -452,10 +457,11 @@ mod tests {
         drained_in: Duration::ZERO,
     };
 
-    /// Checks a record of GETs against all invariants and compares the numbers of the broken ones. Each exchange is the
-    /// time of the request in milliseconds, the response, and its time. Responses are `200`, `429`, `503`, and `-` for
-    /// none; `429*` has `Retry-After: 0`, `429+` has 2 where 1 is enough, `429~` has none; `200!` answers another
-    /// request, `200?` is missing from the access log.
+    /// Checks a record of GETs against all invariants and compares the numbers of the broken ones.
+    /// Each exchange is the time of the request in milliseconds, the response, and its time.
+    /// Responses are `200`, `429`, `503`, and `-` for none; `429*` has `Retry-After: 0`, `429+` has
+    /// 2 where 1 is enough, `429~` has none; `200!` answers another request, `200?` is missing from
+    /// the access log.
     fn check(exchanges: &[(u64, &str, u64)], left: Option<Left>, broken: &[u32]) {
         let mut record = RunRecord {
             left: left.into_iter().collect(),

@@ -1,9 +1,9 @@
-//! One limit in a simulated cluster: the production types on a network that loses, repeats and delays messages, with a
-//! clock of milliseconds.
+//! One limit in a simulated cluster: the production types on a network that loses, repeats and
+//! delays messages, with a clock of milliseconds.
 //!
-//! Every node has a limiter and its synchronisation; every region has an owner for each key. Requests arrive at random
-//! at a rate that the scenario sets. The admitted requests are compared with those of a single bucket that sees all
-//! requests at once.
+//! Every node has a limiter and its synchronisation; every region has an owner for each key.
+//! Requests arrive at random at a rate that the scenario sets. The admitted requests are compared
+//! with those of a single bucket that sees all requests at once.
 
 mod admission_log;
 mod requests;
@@ -35,7 +35,8 @@ pub(crate) struct LimitNetworkOptions {
     /// Least and greatest latency in microseconds, inside a region and between regions.
     pub(crate) near: (u64, u64),
     pub(crate) far: (u64, u64),
-    /// How many of 1,000 messages are delayed, and by how many milliseconds. Later messages overtake them.
+    /// How many of 1,000 messages are delayed, and by how many milliseconds. Later messages
+    /// overtake them.
     pub(crate) delayed: (u64, u64),
 }
 
@@ -76,7 +77,8 @@ pub(crate) struct LimitClusterSetup {
     pub(crate) backend: LimitBackend,
     /// A quota per day, which replaces the rate.
     pub(crate) quota: Option<u64>,
-    /// How many of 1,000 requests are refused for another reason after the limit has granted them. They give their tokens back.
+    /// How many of 1,000 requests are refused for another reason after the limit has granted them.
+    /// They give their tokens back.
     pub(crate) refused_elsewhere: u64,
     /// How often a refused caller retries, after 5 to 50 ms each time.
     pub(crate) retries: u32,
@@ -116,7 +118,8 @@ pub(crate) struct LimitCluster {
     /// The rate limit key of each caller. All are in one limiter shard.
     keys: Vec<KeyHash>,
     nodes: Vec<LimitNode>,
-    /// `cut` has the pairs of regions between which messages are lost now, `noticed_cuts` those that members know of, with the time.
+    /// `cut` has the pairs of regions between which messages are lost now, `noticed_cuts` those
+    /// that members know of, with the time.
     cut: BTreeSet<(usize, usize)>,
     noticed_cuts: BTreeMap<(usize, usize), Duration>,
     /// When members next notice changes of `cut`.
@@ -384,7 +387,8 @@ impl LimitCluster {
         self.cut_one_way(other, one);
     }
 
-    /// Loses all messages from region `from` to region `to`. They may still be relayed by a third region.
+    /// Loses all messages from region `from` to region `to`. They may still be relayed by a third
+    /// region.
     pub(crate) fn cut_one_way(&mut self, from: usize, to: usize) {
         self.cut.insert((from, to));
         self.noticed_at = Some(self.now + CUT_KNOWN);
@@ -410,7 +414,8 @@ impl LimitCluster {
         self.noticed_at = Some(self.now + HEAL_KNOWN);
     }
 
-    /// Messages that are sent from now on arrive together after `lasts`, as on TCP connections that lost a packet.
+    /// Messages that are sent from now on arrive together after `lasts`, as on TCP connections that
+    /// lost a packet.
     pub(crate) fn hang_messages(&mut self, lasts: Duration) {
         self.hangs_until = self.now + lasts;
     }
@@ -433,7 +438,8 @@ impl LimitCluster {
         self.go_to(self.now + TICK);
     }
 
-    /// Advances to `until` without new requests, and skips the milliseconds in which nothing happens.
+    /// Advances to `until` without new requests, and skips the milliseconds in which nothing
+    /// happens.
     pub(crate) fn skip_to(&mut self, until: Duration) {
         while self.now < until {
             let next = self.next().unwrap_or(until).min(until).max(self.now + TICK);

@@ -1,12 +1,15 @@
-//! `shoal-sim`: runs whole nodes on a simulated network with a simulated clock, determined by a seed.
+//! `shoal-sim`: runs whole nodes on a simulated network with a simulated clock, determined by a
+//! seed.
 //!
-//! `shoal-sim smoke --seed 7` runs one seed and prints its trace. `sweep` runs many seeds, each twice, and compares the
-//! traces. `meta` also checks that different seeds give different traces. This is a separate binary, so that the shim
-//! which replaces the C library's clock is never part of the product.
+//! `shoal-sim smoke --seed 7` runs one seed and prints its trace. `sweep` runs many seeds, each
+//! twice, and compares the traces. `meta` also checks that different seeds give different traces.
+//! This is a separate binary, so that the shim which replaces the C library's clock is never part
+//! of the product.
 //!
-//! `scenarios` has the runs and `faults` their link faults. `world` is the simulated environment of a node, and `shim`
-//! replaces clock and entropy for all other code. `gossip_network` connects gossip without nodes, `limit_cluster`
-//! limiters without nodes. `history` records a run, `invariants` checks it, and `trace` is compared between runs.
+//! `scenarios` has the runs and `faults` their link faults. `world` is the simulated environment of
+//! a node, and `shim` replaces clock and entropy for all other code. `gossip_network` connects
+//! gossip without nodes, `limit_cluster` limiters without nodes. `history` records a run,
+//! `invariants` checks it, and `trace` is compared between runs.
 //! `mistakes` checks that the invariants can fail. `fuzz` tests decoders and runs no nodes.
 
 // Without the shim, which needs Linux, no scenario can be played.
@@ -55,7 +58,8 @@ struct Cli {
 enum SimCommand {
     /// Run one node, one service and a few callers
     Smoke(OneSeedArgs),
-    /// Run one node with endpoints that crash, are slow, flap and are cut off, while actors are killed and stalled
+    /// Run one node with endpoints that crash, are slow, flap and are cut off, while actors are
+    /// killed and stalled
     Upstreams(OneSeedArgs),
     /// Run a cluster in two or three regions with network partitions, crashes and restarts
     Cuts(OneSeedArgs),
@@ -69,7 +73,8 @@ enum SimCommand {
     Acme(OneSeedArgs),
     /// Run five nodes that count a known load, through a cut, restarts, new pods and a kill
     Usage(OneSeedArgs),
-    /// Run nodes that are replaced or die, with broken links, connections in one direction and slow lines
+    /// Run nodes that are replaced or die, with broken links, connections in one direction and slow
+    /// lines
     Churn(OneSeedArgs),
     /// Run three years with rotations, lock-outs and returning nodes, during kills and partitions
     Years(OneSeedArgs),
@@ -79,13 +84,16 @@ enum SimCommand {
     CrashingChange(OneSeedArgs),
     /// Run four to seven nodes with a cache, and purges during fetches, cuts and kills
     Cache(OneSeedArgs),
-    /// Run ten nodes of a region with 1,000 misses at once, and kill or freeze one of them during a fetch
+    /// Run ten nodes of a region with 1,000 misses at once, and kill or freeze one of them during a
+    /// fetch
     Stampede(OneSeedArgs),
-    /// Run one to three nodes whose routes have random features, with callers of all kinds and what operators do
+    /// Run one to three nodes whose routes have random features, with callers of all kinds and what
+    /// operators do
     Mixed(OneSeedArgs),
     /// Run many members with gossip only, and measure convergence and traffic
     Membership(MembershipArgs),
-    /// Run one or ten nodes in front of a service that is asked for three times its capacity, with and without faults
+    /// Run one or ten nodes in front of a service that is asked for three times its capacity, with
+    /// and without faults
     Overload(OverloadArgs),
     /// Run one limit in clusters of all sizes, and print promised and measured values
     Limits(LimitsArgs),
@@ -286,7 +294,8 @@ struct FuzzArgs {
 pub(crate) enum SimError {
     /// An invariant was broken, or two runs of a seed differ.
     Broken(String),
-    /// The configuration cannot be used. The exit code is 3, as in all commands that read configurations.
+    /// The configuration cannot be used. The exit code is 3, as in all commands that read
+    /// configurations.
     File(String),
     /// Input or output failed, or a process could not be started.
     Io(io::Error),

@@ -1,6 +1,8 @@
-//! Checks that the invariants find deliberate mistakes: each mistake is run until an invariant is broken.
+//! Checks that the invariants find deliberate mistakes: each mistake is run until an invariant is
+//! broken.
 //!
-//! The mistakes are in `simulations/mistakes.toml`, and in no product code. `planting` applies them to a copy of the source, and only a simulator that is built from that copy can run them.
+//! The mistakes are in `simulations/mistakes.toml`, and in no product code. `planting` applies them
+//! to a copy of the source, and only a simulator that is built from that copy can run them.
 
 mod planting;
 

@@ -1,7 +1,7 @@
 //! Random numbers that a seed determines.
 //!
-//! Each part of a simulation has its own [`SeededRng`], named after the part. If one part draws more numbers than
-//! before, the numbers of the other parts stay the same.
+//! Each part of a simulation has its own [`SeededRng`], named after the part. If one part draws
+//! more numbers than before, the numbers of the other parts stay the same.
 
 use crate::trace::content_hash;
 use std::{ops::RangeInclusive, time::Duration};
@@ -34,7 +34,8 @@ impl SeededRng {
         mixed ^ (mixed >> 31)
     }
 
-    /// Returns a random number in `range`. The bias towards small numbers is below 2^-40 for every range that is used here.
+    /// Returns a random number in `range`. The bias towards small numbers is below 2^-40 for every
+    /// range that is used here.
     pub(crate) fn between(&mut self, range: RangeInclusive<u64>) -> u64 {
         range.start() + self.draw() % (range.end() - range.start() + 1)
     }
@@ -57,7 +58,8 @@ impl SeededRng {
         (self.draw() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// The time until the next event of a Poisson process with one event per unit of time on average.
+    /// The time until the next event of a Poisson process with one event per unit of time on
+    /// average.
     pub(crate) fn pause(&mut self) -> f64 {
         -(1.0 - self.fraction()).ln()
     }

@@ -41,7 +41,8 @@ pub(crate) use trial::{SCENES, Scene, TrialOptions, TrialReport};
 pub(crate) enum Scenario {
     /// One node, one service and a few callers.
     Smoke,
-    /// One node with endpoints that crash, are slow, flap and are cut off, while actors are killed and stalled.
+    /// One node with endpoints that crash, are slow, flap and are cut off, while actors are killed
+    /// and stalled.
     Upstreams,
     /// A cluster in two or three regions with network partitions, crashes and restarts.
     Cuts,
@@ -71,7 +72,8 @@ pub(crate) enum Scenario {
     Mixed,
     /// 24 members in three regions with gossip only.
     Membership,
-    /// One or ten nodes in front of a service that is asked for three times its capacity, with and without faults.
+    /// One or ten nodes in front of a service that is asked for three times its capacity, with and
+    /// without faults.
     Overload,
     /// One limit in clusters of all sizes, with and without faults.
     Limits,
@@ -150,13 +152,14 @@ pub(crate) struct RunResult {
 }
 
 impl Scenario {
-    /// Whether the scenario has its own invariant about the causes of errors, which replaces [`EXCUSED_ERRORS`].
+    /// Whether the scenario has its own invariant about the causes of errors, which replaces
+    /// [`EXCUSED_ERRORS`].
     fn explains_errors(self) -> bool {
         matches!(self, Self::Upstreams | Self::Cuts | Self::Trial(_))
     }
 
-    /// Runs the scenario on this thread, which must have the seed's clock and entropy already. `without` has the
-    /// indexes of faults to leave out.
+    /// Runs the scenario on this thread, which must have the seed's clock and entropy already.
+    /// `without` has the indexes of faults to leave out.
     pub(crate) fn run(self, seed: u64, without: &[usize]) -> RunResult {
         let (run_result, ()) = run_with_history(self, |trace, history| {
             let (faults, promises, violations) = match self {
@@ -199,7 +202,8 @@ pub(crate) fn run_trial(seed: u64, options: TrialOptions) -> (RunResult, TrialRe
     (run_result, report)
 }
 
-/// Runs a spike against a service with `overload`; `nodes` replaces the number of nodes that the seed has.
+/// Runs a spike against a service with `overload`; `nodes` replaces the number of nodes that the
+/// seed has.
 pub(crate) fn overload(seed: u64, nodes: Option<usize>) -> RunResult {
     let (run_result, summary) = run_with_history(Scenario::Overload, |trace, history| {
         overload::run(seed, nodes, trace, history)
@@ -237,7 +241,8 @@ fn run_with_history<T>(
     (run_result(&trace, &history, violations), report)
 }
 
-/// Runs gossip in a cluster of this size. There are no requests, so only the invariants of this scenario apply.
+/// Runs gossip in a cluster of this size. There are no requests, so only the invariants of this
+/// scenario apply.
 pub(crate) fn membership(seed: u64, size: ClusterSize) -> RunResult {
     let trace = if size.is_large() {
         Trace::with_stderr()
@@ -259,12 +264,14 @@ pub(crate) fn membership(seed: u64, size: ClusterSize) -> RunResult {
     }
 }
 
-/// Runs restarts under half-used quotas. Its requests are not recorded, so only the invariants of this scenario apply.
+/// Runs restarts under half-used quotas. Its requests are not recorded, so only the invariants of
+/// this scenario apply.
 pub(crate) fn quotas(seed: u64, without: &[usize]) -> RunResult {
     run_alone(|trace, history| quotas::run(seed, without, trace, history))
 }
 
-/// Runs callers beyond and below a limit on requests at once. Only the invariants of this scenario apply.
+/// Runs callers beyond and below a limit on requests at once. Only the invariants of this scenario
+/// apply.
 pub(crate) fn concurrent(seed: u64) -> RunResult {
     run_alone(|trace, history| concurrent::run(seed, trace, history))
 }
@@ -279,7 +286,8 @@ pub(crate) fn crashing_change(seed: u64) -> RunResult {
     run_without_panics(|trace, history| documents::crashing_change::run(seed, trace, history))
 }
 
-/// Runs callers of a cache and purges during cuts and kills. Only the invariants of this scenario apply.
+/// Runs callers of a cache and purges during cuts and kills. Only the invariants of this scenario
+/// apply.
 pub(crate) fn cache(seed: u64, without: &[usize]) -> RunResult {
     run_without_panics(|trace, history| cache::run(seed, without, trace, history))
 }
@@ -304,7 +312,8 @@ pub(crate) fn usage(seed: u64) -> RunResult {
     run_without_panics(|trace, history| usage::run(seed, trace, history))
 }
 
-/// Runs rollouts, deaths and partial faults of the network. Only the invariants of this scenario apply.
+/// Runs rollouts, deaths and partial faults of the network. Only the invariants of this scenario
+/// apply.
 pub(crate) fn churn(seed: u64) -> RunResult {
     run_without_panics(|trace, _| churn::run(seed, trace))
 }

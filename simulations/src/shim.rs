@@ -1,10 +1,12 @@
 //! Replaces time and entropy for code that calls the C library instead of using the `World`.
 //!
-//! The standard library seeds its hash tables from `getrandom` and reads both clocks through `clock_gettime`; hyper, h2
-//! and tokio do both. This file defines these symbols for the whole executable. Each thread sees the kernel's time and
-//! entropy until it calls [`enable_on_thread`]. [`prove`] checks that the linker has used these definitions.
+//! The standard library seeds its hash tables from `getrandom` and reads both clocks through
+//! `clock_gettime`; hyper, h2 and tokio do both. This file defines these symbols for the whole
+//! executable. Each thread sees the kernel's time and entropy until it calls [`enable_on_thread`].
+//! [`prove`] checks that the linker has used these definitions.
 //!
-//! Code that does not call the C library is not covered: `rdrand`, raw system calls, and the keys of aws-lc, which seeds itself.
+//! Code that does not call the C library is not covered: `rdrand`, raw system calls, and the keys
+//! of aws-lc, which seeds itself.
 
 #![expect(
     unsafe_code,
@@ -21,13 +23,16 @@ use std::{
 };
 use tokio::runtime::Handle;
 
-/// The start of every simulation, 2026-01-01T00:00:00Z. Certificates and tokens have to be valid then.
+/// The start of every simulation, 2026-01-01T00:00:00Z. Certificates and tokens have to be valid
+/// then.
 pub(crate) const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 
-/// The monotonic clock at the start of a simulation. It is large enough that code can subtract some hours.
+/// The monotonic clock at the start of a simulation. It is large enough that code can subtract some
+/// hours.
 const BOOT: Duration = Duration::from_secs(1_000_000);
 
-/// A turmoil runtime advances its own clock by this time before its host starts, to begin on a whole tick.
+/// A turmoil runtime advances its own clock by this time before its host starts, to begin on a
+/// whole tick.
 const ROUNDING: Duration = Duration::from_millis(1);
 
 struct ShimState {
@@ -49,7 +54,8 @@ thread_local! {
 
 /// Makes this thread use the seed's entropy and the simulated clocks.
 ///
-/// Must be called before the thread creates a hash table, because the standard library draws the keys once.
+/// Must be called before the thread creates a hash table, because the standard library draws the
+/// keys once.
 pub(crate) fn enable_on_thread(seed: u64) {
     STATE.with(|state| {
         state.entropy.set(SeededRng::of(seed, "entropy").draw());
@@ -63,7 +69,8 @@ pub(crate) fn advance_to(elapsed: Duration) {
     STATE.with(|state| state.between_hosts.set(elapsed));
 }
 
-/// Simulated time since the start, of the running host if there is one. Zero on threads without the shim.
+/// Simulated time since the start, of the running host if there is one. Zero on threads without the
+/// shim.
 pub(crate) fn elapsed() -> Duration {
     virtual_time().map_or(Duration::ZERO, |time| time.elapsed)
 }
@@ -73,9 +80,11 @@ pub(crate) fn wall() -> Duration {
     EPOCH + elapsed()
 }
 
-/// Runs `work`, and returns what this process has written to standard error meanwhile, which is where nodes log.
+/// Runs `work`, and returns what this process has written to standard error meanwhile, which is
+/// where nodes log.
 pub(crate) fn with_standard_error_kept<T>(work: impl FnOnce() -> T) -> (T, String) {
-    // SAFETY: these calls take no pointers but that of the temporary file, which is checked, and whose descriptor only `kept` closes.
+    // SAFETY: these calls take no pointers but that of the temporary file, which is checked, and
+    // whose descriptor only `kept` closes.
     let (mut kept, original) = unsafe {
         let file = libc::tmpfile();
         assert!(!file.is_null(), "a temporary file can be made");
@@ -116,7 +125,8 @@ fn virtual_time() -> Option<VirtualTime> {
             if state.busy.replace(true) {
                 return Some(outside);
             }
-            // Without a runtime turmoil would read the standard library's clock, which calls this function.
+            // Without a runtime turmoil would read the standard library's clock, which calls this
+            // function.
             let host = if Handle::try_current().is_ok() {
                 turmoil::sim_elapsed()
             } else {
@@ -161,7 +171,8 @@ mod symbols {
     /// `buffer` is valid for writes of `length` bytes.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
-        // SAFETY: the caller promises the buffer; a length of zero comes with any pointer and is not touched.
+        // SAFETY: the caller promises the buffer; a length of zero comes with any pointer and is
+        // not touched.
         let filled =
             length == 0 || fill(unsafe { slice::from_raw_parts_mut(buffer.cast(), length) });
         if filled && length != 0 {
@@ -187,8 +198,8 @@ mod symbols {
 
     fn clock(id: clockid_t) -> Option<Duration> {
         if id == libc::CLOCK_MONOTONIC_COARSE {
-            // Only allocators use this clock, while they clean up. The simulated time may need an allocation, which
-            // would fail at that point.
+            // Only allocators use this clock, while they clean up. The simulated time may need an
+            // allocation, which would fail at that point.
             return None;
         }
         let time = virtual_time()?;
@@ -263,7 +274,8 @@ mod symbols {
         now.tv_sec
     }
 
-    /// Whether a lookup at run time finds these symbols. The getrandom crate looks them up that way.
+    /// Whether a lookup at run time finds these symbols. The getrandom crate looks them up that
+    /// way.
     pub(super) fn are_found_by_name() -> bool {
         let found = |name: &std::ffi::CStr| {
             // SAFETY: the name is a string that ends with a zero byte.
@@ -276,7 +288,8 @@ mod symbols {
 
 /// Checks that all code in this process calls the symbols of this file.
 ///
-/// Compares random bytes, keys of hash tables and both clocks: the same seed must give the same values, and another seed others.
+/// Compares random bytes, keys of hash tables and both clocks: the same seed must give the same
+/// values, and another seed others.
 #[cfg(target_os = "linux")]
 pub(crate) fn prove() -> Result<(), &'static str> {
     let first = Sample::with(1);

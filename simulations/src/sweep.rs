@@ -1,6 +1,7 @@
 //! Runs many seeds, each twice in separate processes, and compares the outputs byte by byte.
 //!
-//! Separate processes are needed because statics of the standard library and of dependencies would carry state from one seed to the next.
+//! Separate processes are needed because statics of the standard library and of dependencies would
+//! carry state from one seed to the next.
 
 use crate::{
     SimError,
@@ -42,7 +43,8 @@ impl std::str::FromStr for SeedRange {
     }
 }
 
-/// Runs all seeds in parallel on all processors. Fails if one breaks an invariant or, without `once`, if its two runs differ.
+/// Runs all seeds in parallel on all processors. Fails if one breaks an invariant or, without
+/// `once`, if its two runs differ.
 pub(crate) fn sweep(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result<(), SimError> {
     run_seeds(scenario, seeds, once).map(|_| ())
 }
@@ -141,7 +143,8 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
             "seed {seed} of {scenario} breaks nothing, so there is nothing to make smaller"
         )));
     };
-    // The promises of `mixed` can be broken in several ways, each of which has its symptom before the evidence.
+    // The promises of `mixed` can be broken in several ways, each of which has its symptom before
+    // the evidence.
     let same: String = match first
         .split_once(": at ")
         .filter(|_| matches!(scenario, Scenario::Mixed))
@@ -300,7 +303,8 @@ fn run_seed(
     once: bool,
     coverage: Option<&Mutex<Coverage>>,
 ) -> Result<SeedResult, SimError> {
-    // The two runs use different directories at the same time: neither the directory nor the load may matter.
+    // The two runs use different directories at the same time: neither the directory nor the load
+    // may matter.
     let (one, other) = thread::scope(|scope| {
         let elsewhere = || {
             command(scenario, seed, &[])?

@@ -1,7 +1,9 @@
-//! The trace of a run: one line for each event. Two runs with the same seed must give the same trace, byte for byte.
+//! The trace of a run: one line for each event. Two runs with the same seed must give the same
+//! trace, byte for byte.
 //!
-//! A line has the simulated time in milliseconds with three decimals, the host, and the event. It must not contain
-//! anything that the seed does not determine, such as real time, memory addresses, or the order of a hash table.
+//! A line has the simulated time in milliseconds with three decimals, the host, and the event. It
+//! must not contain anything that the seed does not determine, such as real time, memory addresses,
+//! or the order of a hash table.
 
 use crate::shim;
 use cluster::lock;
@@ -16,7 +18,8 @@ use std::{
 /// Text before the number of faults.
 pub(crate) const PLANNED: &str = "faults in the plan: ";
 
-/// The label in the host column of the trace lines that describe a run's plan, without its excluded parts. `shrink` prints these lines.
+/// The label in the host column of the trace lines that describe a run's plan, without its excluded
+/// parts. `shrink` prints these lines.
 pub(crate) const PLAN: &str = "plan";
 
 #[derive(Clone, Default)]

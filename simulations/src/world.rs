@@ -1,7 +1,10 @@
-//! The environment of a simulated node: turmoil's network, simulated time, random numbers from the seed, and a disk in memory.
+//! The environment of a simulated node: turmoil's network, simulated time, random numbers from the
+//! seed, and a disk in memory.
 //!
-//! Everything that a node does to its environment is traced: bytes with their hash, connections, DNS queries and files.
-//! If two runs differ inside the node, the traces therefore differ as soon as the difference has an effect.
+//! Everything that a node does to its environment is traced: bytes with their hash, connections,
+//! DNS queries and files.
+//! If two runs differ inside the node, the traces therefore differ as soon as the difference has an
+//! effect.
 
 mod disk;
 mod pacing;
@@ -42,7 +45,8 @@ pub(crate) type HostNames = BTreeMap<String, Vec<IpAddr>>;
 /// Time to live of DNS records.
 const NAME_TTL: Duration = Duration::from_secs(10);
 
-/// The environment of one host. Clones are the same host: disk, random numbers and counters outlive a restart.
+/// The environment of one host. Clones are the same host: disk, random numbers and counters outlive
+/// a restart.
 #[derive(Clone)]
 pub(crate) struct SimWorld(Arc<HostState>);
 
@@ -52,8 +56,8 @@ struct HostState {
     names: Mutex<HostNames>,
     rng: Mutex<SeededRng>,
     disk: Arc<MemoryDisk>,
-    /// The hosts that this one knows under loopback addresses, like processes on one machine. Nodes accept links
-    /// without certificates only on loopback.
+    /// The hosts that this one knows under loopback addresses, like processes on one machine. Nodes
+    /// accept links without certificates only on loopback.
     neighbours: BTreeMap<IpAddr, IpAddr>,
     /// Configured addresses, and the simulated addresses that replace them.
     replacements: BTreeMap<SocketAddr, SocketAddr>,
@@ -63,11 +67,13 @@ struct HostState {
     write_max: usize,
     /// The hosts that do not answer this one's attempts to connect.
     blocked: Mutex<BTreeSet<IpAddr>>,
-    /// The bytes per second that each connection carries to a host. Hosts that are not listed have no limit.
+    /// The bytes per second that each connection carries to a host. Hosts that are not listed have
+    /// no limit.
     bandwidths: Mutex<BTreeMap<IpAddr, u32>>,
     connections: AtomicU64,
     open: AtomicUsize,
-    /// Open connections that this host has made, by their number: the address that it dialed, and when.
+    /// Open connections that this host has made, by their number: the address that it dialed, and
+    /// when.
     dialed: Mutex<BTreeMap<u64, (SocketAddr, Duration)>>,
     listening: AtomicUsize,
 }
@@ -123,7 +129,8 @@ impl SimWorld {
         self.0.disk.set(fault, begins);
     }
 
-    /// From now on, reading this file crashes the process: nothing that it writes afterwards reaches the disk or the network.
+    /// From now on, reading this file crashes the process: nothing that it writes afterwards
+    /// reaches the disk or the network.
     pub(crate) fn crash_on_read(&self, path: &Path) {
         self.0.disk.crash_on_read(path);
     }
@@ -153,7 +160,8 @@ impl SimWorld {
         *lock(&self.0.names) = names;
     }
 
-    /// Drops this host's attempts to connect to these hosts, as a firewall does. Open connections and the other direction still work.
+    /// Drops this host's attempts to connect to these hosts, as a firewall does. Open connections
+    /// and the other direction still work.
     pub(crate) fn set_blocked(&self, hosts: BTreeSet<IpAddr>) {
         *lock(&self.0.blocked) = hosts;
     }
@@ -172,7 +180,8 @@ impl SimWorld {
         self.0.open.load(Relaxed)
     }
 
-    /// Number of connections that this host has made to an address, and that have been open for this long.
+    /// Number of connections that this host has made to an address, and that have been open for
+    /// this long.
     pub(crate) fn dialed(&self, address: SocketAddr, age_min: Duration) -> usize {
         self.0
             .dialed()
@@ -317,7 +326,8 @@ impl World for SimWorld {
         })
     }
 
-    /// Connects to a simulated Unix socket. Its file name is the TCP address that replaces it, as in `/srv/shop/192.168.0.1:9000`.
+    /// Connects to a simulated Unix socket. Its file name is the TCP address that replaces it, as
+    /// in `/srv/shop/192.168.0.1:9000`.
     fn connect_socket<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {
         let address = path
             .file_name()
@@ -373,12 +383,14 @@ impl ConfigSource for SimWorld {
     }
 }
 
-/// Retries of Linux for a lost SYN (`tcp_syn_retries`), and the first delay, which doubles each time.
+/// Retries of Linux for a lost SYN (`tcp_syn_retries`), and the first delay, which doubles each
+/// time.
 const SYN_RETRIES: u32 = 6;
 const SYN_AGAIN: Duration = Duration::from_secs(1);
 
-/// Retries while the path is cut, like TCP. turmoil refuses a connection at once in that case, where a real caller
-/// would get no answer. A refusal that took no time cannot have come from the other host.
+/// Retries while the path is cut, like TCP. turmoil refuses a connection at once in that case,
+/// where a real caller would get no answer. A refusal that took no time cannot have come from the
+/// other host.
 async fn connect(address: SocketAddr, blocked: &Mutex<BTreeSet<IpAddr>>) -> io::Result<TcpStream> {
     let mut again = SYN_AGAIN;
     for _ in 0..=SYN_RETRIES {

@@ -1,4 +1,5 @@
-//! The same seed gives the same run, and another seed another one. Tested through the binary that people use.
+//! The same seed gives the same run, and another seed another one. Tested through the binary that
+//! people use.
 
 #![cfg(target_os = "linux")]
 

@@ -1,4 +1,5 @@
-//! Validates each admin API response in an end-to-end test against the OpenAPI document. Only nodes of the current build are checked.
+//! Validates each admin API response in an end-to-end test against the OpenAPI document. Only nodes
+//! of the current build are checked.
 
 use crate::Answer;
 use jsonschema::Validator;
@@ -11,7 +12,8 @@ use std::{
 };
 
 thread_local! {
-    /// The admin addresses of the current test's nodes, except those of earlier releases. Each test has its own thread.
+    /// The admin addresses of the current test's nodes, except those of earlier releases. Each test
+    /// has its own thread.
     static LISTENERS: RefCell<Vec<SocketAddr>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -69,7 +71,8 @@ pub(crate) fn check(address: SocketAddr, request: &[u8], answer: &Answer) {
     );
 }
 
-/// Finds the OpenAPI operation for a request. If several paths match, the one with the fewest parameters wins.
+/// Finds the OpenAPI operation for a request. If several paths match, the one with the fewest
+/// parameters wins.
 fn operation(method: &str, target: &str) -> Option<&'static Value> {
     let segments: Vec<&str> = target.split('?').next()?.split('/').collect();
     let matches = |template: &str| {

@@ -1,4 +1,5 @@
-//! AMQP 1.0 brokers on loopback (a real RabbitMQ and a mock of Azure Service Bus), and third-party AMQP clients.
+//! AMQP 1.0 brokers on loopback (a real RabbitMQ and a mock of Azure Service Bus), and third-party
+//! AMQP clients.
 
 use crate::{
     heavy::take_turn,
@@ -111,7 +112,8 @@ impl Drop for RabbitMq {
     }
 }
 
-/// Returns the first of three consecutive free ports. They are below the ephemeral range, where another test could get them first.
+/// Returns the first of three consecutive free ports. They are below the ephemeral range, where
+/// another test could get them first.
 async fn three_free_ports() -> u16 {
     for port in (0..1_000)
         .map(|turn| 20_000 + (std::process::id() + turn) % 3_000 * 3)

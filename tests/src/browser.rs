@@ -104,8 +104,8 @@ async fn run_page(script: &str, arguments: &[&str]) -> String {
     }
 }
 
-/// Starts `shoal demo`, and returns the first link that it prints and the URL of its first node. The temporary directory holds the files
-/// that a killed demo leaves behind.
+/// Starts `shoal demo`, and returns the first link that it prints and the URL of its first node.
+/// The temporary directory holds the files that a killed demo leaves behind.
 pub async fn start_demo() -> ((Peer, tempfile::TempDir), String, String) {
     take_turn().await;
     let mut command = Command::new(shoal_program());

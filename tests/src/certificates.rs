@@ -59,7 +59,8 @@ impl Authority {
         self.folder.path()
     }
 
-    /// Issues a certificate for `names`, and writes it and its key to files named after `called`, overwriting them.
+    /// Issues a certificate for `names`, and writes it and its key to files named after `called`,
+    /// overwriting them.
     pub fn issue(&self, called: &str, names: &[&str]) -> Files {
         self.issue_with(called, names, |_| {})
     }
@@ -112,7 +113,8 @@ impl Authority {
         })
     }
 
-    /// Writes the authority's revocation list with these serial numbers, whose successor is due in the given year.
+    /// Writes the authority's revocation list with these serial numbers, whose successor is due in
+    /// the given year.
     pub fn revoke(&self, serials: &[u64], due: i32) -> PathBuf {
         let this_update = rcgen::date_time_ymd(2020, 1, 1);
         let entry = |serial: &u64| rcgen::RevokedCertParams {
@@ -147,8 +149,9 @@ impl Authority {
         })
     }
 
-    /// Issues a certificate through an intermediate authority. Its one file has what `order` spells: `k` for the key, `c` for the
-    /// certificate, `e` for an expired one with the same key, `i` for the intermediate authority and `r` for the root.
+    /// Issues a certificate through an intermediate authority. Its one file has what `order`
+    /// spells: `k` for the key, `c` for the certificate, `e` for an expired one with the same key,
+    /// `i` for the intermediate authority and `r` for the root.
     pub fn issue_chain(&self, name: &str, order: &str) -> Files {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,7 +1,8 @@
 //! The clock of a test, which is paused or real.
 //!
-//! A test with `#[tokio::test(start_paused = true)]` runs [in memory](crate::memory), and its clock jumps to the next timer whenever all
-//! tasks wait. With `SHOAL_REAL_SOCKETS=1`, the same test runs on the real clock and on real sockets.
+//! A test with `#[tokio::test(start_paused = true)]` runs [in memory](crate::memory), and its clock
+//! jumps to the next timer whenever all tasks wait. With `SHOAL_REAL_SOCKETS=1`, the same test runs
+//! on the real clock and on real sockets.
 
 use futures_util::FutureExt as _;
 use std::{
@@ -10,11 +11,13 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// How late a timer may be on the real clock. A node's default timeouts are 10 s or more, so none of them can pass for a test's setting.
+/// How late a timer may be on the real clock. A node's default timeouts are 10 s or more, so none
+/// of them can pass for a test's setting.
 const LATE_MAX: Duration = Duration::from_secs(8);
 
 thread_local! {
-    /// When the current test first used its paused clock, by that clock and by the real one. Each test has its own thread.
+    /// When the current test first used its paused clock, by that clock and by the real one. Each
+    /// test has its own thread.
     static PAUSED_AT: Option<(Instant, SystemTime)> = choose_clock();
     static IS_MEASURING: Cell<bool> = const { Cell::new(false) };
 }
@@ -48,15 +51,16 @@ pub(crate) fn spend(time: Duration) {
     let _ = tokio::time::advance(time).now_or_never();
 }
 
-/// Moves a paused clock by a millisecond, except within [`takes_ms`]. Nodes order purges and changes by their time, so two steps of a test
-/// must not have the same one.
+/// Moves a paused clock by a millisecond, except within [`takes_ms`]. Nodes order purges and
+/// changes by their time, so two steps of a test must not have the same one.
 pub(crate) fn begin_step() {
     if !IS_MEASURING.get() {
         spend(Duration::from_millis(1));
     }
 }
 
-/// Spaces the requests of an endless load on a paused clock, where a simulated second would otherwise cost hundreds of them.
+/// Spaces the requests of an endless load on a paused clock, where a simulated second would
+/// otherwise cost hundreds of them.
 pub async fn pace_ms(pause: u64) {
     if is_paused() {
         tokio::time::sleep(Duration::from_millis(pause)).await;

@@ -1,4 +1,5 @@
-//! A cluster of real nodes on loopback, with certificates as `shoal cluster init` and `token` make them.
+//! A cluster of real nodes on loopback, with certificates as `shoal cluster init` and `token` make
+//! them.
 
 mod runner;
 
@@ -79,7 +80,8 @@ impl Cluster {
         Self::called("shop", LIFE, 1)
     }
 
-    /// Creates a cluster whose certificates are valid for `life`, with a keyring derived from `secret`.
+    /// Creates a cluster whose certificates are valid for `life`, with a keyring derived from
+    /// `secret`.
     pub fn called(name: &str, life: Duration, secret: u8) -> Self {
         let root = RootAuthority::create(name, wall_time()).expect("a root");
         let keyring = keyring(secret);
@@ -100,13 +102,15 @@ impl Cluster {
         }
     }
 
-    /// Returns the cluster with the same CA, which from now on issues certificates that are valid for `life`.
+    /// Returns the cluster with the same CA, which from now on issues certificates that are valid
+    /// for `life`.
     pub fn lasting(self, life: Duration) -> Self {
         Self { life, ..self }
     }
 
-    /// Returns the cluster with its state directories in memory, where the system offers that. On a busy disk, a short-lived certificate
-    /// may expire before its node has started. Call it before any node is added.
+    /// Returns the cluster with its state directories in memory, where the system offers that. On a
+    /// busy disk, a short-lived certificate may expire before its node has started. Call it before
+    /// any node is added.
     pub fn in_memory(self) -> Self {
         Self {
             folder: tempfile::tempdir_in("/dev/shm").unwrap_or(self.folder),
@@ -150,7 +154,8 @@ impl Cluster {
         seat
     }
 
-    /// Prepares a node that has its certificate and the keyring, and may sign certificates for its region.
+    /// Prepares a node that has its certificate and the keyring, and may sign certificates for its
+    /// region.
     pub fn founder(&self, name: &str, region: &str) -> Seat {
         self.founder_since(name, region, wall_time())
     }
@@ -274,8 +279,8 @@ impl Seat {
         self
     }
 
-    /// Extends the node's timeouts for other members and for the region's cache, so that a busy machine does not affect the test. On a
-    /// paused clock the node keeps its real timeouts.
+    /// Extends the node's timeouts for other members and for the region's cache, so that a busy
+    /// machine does not affect the test. On a paused clock the node keeps its real timeouts.
     pub fn with_long_waits(mut self) -> Self {
         if !clock::is_paused() {
             self.given.extra_answer_time = EXTRA_ANSWER_TIME;
@@ -485,7 +490,8 @@ impl Node {
         page
     }
 
-    /// Waits until the node is told to leave the cluster, and then drains it, as a real process does.
+    /// Waits until the node is told to leave the cluster, and then drains it, as a real process
+    /// does.
     pub async fn drained(mut self, wait: Duration, bound: Duration) {
         let addresses = self.addresses();
         let running = self.running.take().expect("it runs");
@@ -500,7 +506,8 @@ impl Node {
         self.runner.end(addresses).await;
     }
 
-    /// Stops the node as if its process were killed. When this returns, another node can open its state directory.
+    /// Stops the node as if its process were killed. When this returns, another node can open its
+    /// state directory.
     pub async fn kill(mut self) {
         let addresses = self.addresses();
         drop(self.running.take());

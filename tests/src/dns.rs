@@ -1,7 +1,7 @@
 //! A DNS server on loopback whose records a test can change while it runs.
 //!
-//! It encodes messages by itself after RFC 1035, so that the resolver is tested against the specification and
-//! not against its own library.
+//! It encodes messages by itself after RFC 1035, so that the resolver is tested against the
+//! specification and not against its own library.
 
 use std::{
     collections::BTreeMap,
@@ -42,7 +42,8 @@ struct Table {
     names: BTreeMap<String, Says>,
     /// How often each name was asked for: over UDP, and over TCP.
     asked: BTreeMap<String, (usize, usize)>,
-    /// If set, a truncated response keeps this many bytes of its records, while its header still counts all of them.
+    /// If set, a truncated response keeps this many bytes of its records, while its header still
+    /// counts all of them.
     keeps: Option<usize>,
 }
 
@@ -116,8 +117,8 @@ impl NameServer {
         self.table().names.remove(name);
     }
 
-    /// Makes the server truncate oversized responses after `bytes` bytes of their records, in the middle of a record or before the first.
-    /// By default, it sends such responses without records.
+    /// Makes the server truncate oversized responses after `bytes` bytes of their records, in the
+    /// middle of a record or before the first. By default, it sends such responses without records.
     pub fn cut_behind(&self, bytes: usize) {
         self.table().keeps = Some(bytes);
     }
@@ -168,7 +169,8 @@ async fn serve(udp: UdpSocket, tcp: TcpListener, table: Arc<Mutex<Table>>) {
     }
 }
 
-/// Serves DNS on a TCP connection, where each message is prefixed with its length (RFC 1035, 4.2.2).
+/// Serves DNS on a TCP connection, where each message is prefixed with its length (RFC 1035,
+/// 4.2.2).
 async fn serve_stream(mut stream: TcpStream, table: Arc<Mutex<Table>>) -> io::Result<()> {
     loop {
         let mut question = vec![0; usize::from(stream.read_u16().await?)];
@@ -239,7 +241,8 @@ struct Question {
 }
 
 impl Question {
-    /// Parses a query (RFC 1035, 4.1.1 and 4.1.2). `None` unless it is a standard query for one name of class IN.
+    /// Parses a query (RFC 1035, 4.1.1 and 4.1.2). `None` unless it is a standard query for one
+    /// name of class IN.
     fn read(message: &[u8]) -> Option<Self> {
         let header = message.first_chunk::<12>()?;
         let is_query = header[2] & 0b1111_1000 == 0;

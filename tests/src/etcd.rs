@@ -1,4 +1,5 @@
-//! Runs etcd on loopback, as a real gRPC service whose `.proto` file maps its methods to HTTP paths.
+//! Runs etcd on loopback, as a real gRPC service whose `.proto` file maps its methods to HTTP
+//! paths.
 
 use crate::{
     peers::{Peer, missing, newest, start},

@@ -1,4 +1,5 @@
-//! Adds the events of a failing test's nodes to the test's output. Test nodes call this module when they are dropped.
+//! Adds the events of a failing test's nodes to the test's output. Test nodes call this module when
+//! they are dropped.
 
 use node::RunningNode;
 

@@ -9,7 +9,8 @@ use std::{
     time::Duration,
 };
 
-/// The listener for test configurations that define none. The next constants are the defaults for other sections.
+/// The listener for test configurations that define none. The next constants are the defaults for
+/// other sections.
 const LISTENER: &str = "[listen.main]\nbind = \"127.0.0.1:0\"\n";
 const NO_ADMIN: &str = "[admin]\nenabled = false\n";
 const NO_LOG: &str = "[telemetry]\naccess_log = { to = \"off\" }\n";
@@ -25,8 +26,9 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Starts a node. A text without listeners gets one named `main`, on any port of loopback; one that does not mention
-    /// `[admin]` or `[telemetry]` gets neither an admin listener nor an access log. Panics with all problems of a bad text.
+    /// Starts a node. A text without listeners gets one named `main`, on any port of loopback; one
+    /// that does not mention `[admin]` or `[telemetry]` gets neither an admin listener nor an
+    /// access log. Panics with all problems of a bad text.
     pub async fn start(text: &str) -> Self {
         match Self::try_start(text).await {
             Ok(gateway) => gateway,
@@ -156,7 +158,8 @@ pub fn read_with(text: &str, variables: &[(&str, &str)]) -> Result<config::Gatew
     read_as(Path::new("test.toml"), text, variables)
 }
 
-/// Like `read_with`, but treats `text` as the content of `file`, against whose directory relative paths are resolved.
+/// Like `read_with`, but treats `text` as the content of `file`, against whose directory relative
+/// paths are resolved.
 pub(crate) fn read_as(
     file: &Path,
     text: &str,

@@ -145,7 +145,8 @@ pub async fn answer(
     .map(drop)
 }
 
-/// Starts a node with the service `up` of these endpoints. `keys` follow those of the service. The folder has its definitions.
+/// Starts a node with the service `up` of these endpoints. `keys` follow those of the service. The
+/// folder has its definitions.
 pub async fn gateway_before(endpoints: &[&GrpcEndpoint], keys: &str) -> (Gateway, TempDir) {
     let folder = tempfile::tempdir().expect("a folder");
     let proto = folder.path().join("shop.proto");

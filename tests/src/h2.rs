@@ -91,7 +91,8 @@ pub fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     block
 }
 
-/// Appends an HPACK string literal: the length as an integer with a 7-bit prefix, and then the bytes (RFC 7541 5.1, 5.2).
+/// Appends an HPACK string literal: the length as an integer with a 7-bit prefix, and then the
+/// bytes (RFC 7541 5.1, 5.2).
 fn text(block: &mut Vec<u8>, text: &str) {
     if text.len() < 127 {
         block.push(text.len() as u8);
@@ -228,7 +229,8 @@ impl Framed {
         }
     }
 
-    /// Reads until the connection closes, and returns the error code of its GOAWAY frame, if there was one.
+    /// Reads until the connection closes, and returns the error code of its GOAWAY frame, if there
+    /// was one.
     pub async fn end(&mut self) -> Option<u32> {
         let mut reason = None;
         while let Some(frame) = self.next().await {

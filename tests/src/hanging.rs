@@ -78,7 +78,8 @@ impl HangingWorld {
         Self { real, disk }
     }
 
-    /// Makes reading `file` panic from now on, to imitate a library that panics on the file's content.
+    /// Makes reading `file` panic from now on, to imitate a library that panics on the file's
+    /// content.
     pub fn panic_at(&self, file: Option<PathBuf>) {
         *self
             .disk

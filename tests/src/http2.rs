@@ -100,7 +100,8 @@ impl H2Caller {
         .await
     }
 
-    /// Sends a request with a body; `None` if a GOAWAY says that it was not processed (RFC 9113 6.8).
+    /// Sends a request with a body; `None` if a GOAWAY says that it was not processed (RFC 9113
+    /// 6.8).
     pub async fn post(&mut self, path: &str, body: &'static str) -> Option<Reply> {
         within("a stream", self.sender.ready()).await.ok()?;
         let request = request(Method::POST, path)
@@ -189,7 +190,8 @@ pub async fn whole(response: Response<Incoming>) -> hyper::Result<Reply> {
     })
 }
 
-/// An endpoint that speaks HTTP/2 only and sends back what it gets, frame by frame, with the trailers that gRPC ends with.
+/// An endpoint that speaks HTTP/2 only and sends back what it gets, frame by frame, with the
+/// trailers that gRPC ends with.
 pub struct H2Origin {
     pub address: SocketAddr,
     heads: Arc<Mutex<Vec<http::request::Parts>>>,

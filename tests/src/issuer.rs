@@ -1,4 +1,5 @@
-//! A real issuer of tokens: npm's `oidc-provider` over TLS, in a process of its own. `tests/issuer/issuer.js` configures it.
+//! A real issuer of tokens: npm's `oidc-provider` over TLS, in a process of its own.
+//! `tests/issuer/issuer.js` configures it.
 
 use crate::{
     certificates::Authority,
@@ -99,7 +100,8 @@ impl<'a> Issuer<'a> {
             .expect("it is a number")
     }
 
-    /// Makes the issuer sign with a new key at once, and returns that key's id. The older keys stay in its key set.
+    /// Makes the issuer sign with a new key at once, and returns that key's id. The older keys stay
+    /// in its key set.
     pub async fn rotate(&mut self) -> String {
         self.tell("rotate").await
     }
@@ -109,7 +111,8 @@ impl<'a> Issuer<'a> {
         self.tell("fetches").await.parse().expect("it is a number")
     }
 
-    /// Adds the client `shop`, whose users sign in at this origin, and which is told of logouts at `backchannel`.
+    /// Adds the client `shop`, whose users sign in at this origin, and which is told of logouts at
+    /// `backchannel`.
     pub async fn add_site(&mut self, origin: &str, backchannel: SocketAddr) {
         self.tell(&format!(
             "site {origin} http://{backchannel}/login/backchannel"

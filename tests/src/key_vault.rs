@@ -1,4 +1,5 @@
-//! A mock of Azure Key Vault on loopback, with a mock metadata service that provides the access token for it.
+//! A mock of Azure Key Vault on loopback, with a mock metadata service that provides the access
+//! token for it.
 
 #![expect(
     clippy::disallowed_methods,

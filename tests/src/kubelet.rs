@@ -1,8 +1,10 @@
-//! A mock kubelet for one machine. It runs the containers of all pods of a [`KubernetesCluster`] as processes, and reports their status.
+//! A mock kubelet for one machine. It runs the containers of all pods of a [`KubernetesCluster`] as
+//! processes, and reports their status.
 //!
-//! bubblewrap gives each container its mounts on a read-only root, and drops its privileges. Containers share the host's network, so each
-//! pod gets its own loopback address and listens there instead of on all addresses. Kubernetes allows no loopback address in an
-//! EndpointSlice, so a pod at 127.1.2.3 is reported as 10.1.2.3: see [`reached_at`].
+//! bubblewrap gives each container its mounts on a read-only root, and drops its privileges.
+//! Containers share the host's network, so each pod gets its own loopback address and listens there
+//! instead of on all addresses. Kubernetes allows no loopback address in an EndpointSlice, so a pod
+//! at 127.1.2.3 is reported as 10.1.2.3: see [`reached_at`].
 
 mod container;
 mod pod;
@@ -27,7 +29,8 @@ use std::{
 use tempfile::TempDir;
 use tokio::{sync::watch, task::JoinHandle};
 
-/// The interval at which the mock kubelet polls the API server. A real kubelet watches pods, and checks ConfigMaps once a minute.
+/// The interval at which the mock kubelet polls the API server. A real kubelet watches pods, and
+/// checks ConfigMaps once a minute.
 const LOOK: Duration = Duration::from_millis(150);
 
 const NODE: &str = "machine";
@@ -145,7 +148,8 @@ fn with_first(first: u8, address: Ipv4Addr) -> IpAddr {
     Ipv4Addr::new(first, second, third, fourth).into()
 }
 
-/// The kubelet's main loop: assigns new pods to the machine, gives them addresses, starts them, and passes the API objects to running pods.
+/// The kubelet's main loop: assigns new pods to the machine, gives them addresses, starts them, and
+/// passes the API objects to running pods.
 async fn look(machine: Arc<Machine>, logs: u16) {
     let mut runners: HashMap<String, JoinHandle<()>> = HashMap::new();
     let (tell, told) = watch::channel(Arc::new(Objects::default()));
@@ -204,7 +208,8 @@ impl Machine {
             .await;
     }
 
-    /// Allocates a pod address. Its first three octets depend on the API server's port, so concurrent test clusters never share them.
+    /// Allocates a pod address. Its first three octets depend on the API server's port, so
+    /// concurrent test clusters never share them.
     fn address(&self) -> Ipv4Addr {
         use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
         static LAST: AtomicU8 = AtomicU8::new(0);
@@ -212,7 +217,8 @@ impl Machine {
         Ipv4Addr::new(127, high, low, LAST.fetch_add(1, Relaxed) % 250 + 1)
     }
 
-    /// Reports the Kubernetes node as ready, so that its pods are not evicted. Only a change of the heartbeat time matters, not its value.
+    /// Reports the Kubernetes node as ready, so that its pods are not evicted. Only a change of the
+    /// heartbeat time matters, not its value.
     async fn report_node(&self, beat: u32, logs: u16) {
         let heartbeat = format!(
             "2000-01-01T{:02}:{:02}:{:02}Z",
@@ -245,7 +251,8 @@ impl Machine {
 }
 
 impl Objects {
-    /// Fetches all pods, ConfigMaps, Secrets and EndpointSlices. `None` if the API server does not answer.
+    /// Fetches all pods, ConfigMaps, Secrets and EndpointSlices. `None` if the API server does not
+    /// answer.
     async fn list(cluster: &KubernetesCluster) -> Option<Self> {
         let mut all = HashMap::new();
         for (kind, group) in [

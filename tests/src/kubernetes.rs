@@ -1,5 +1,5 @@
-//! A real Kubernetes API server on loopback, with its etcd. It has no nodes, so no pod runs, and tests write the status that a kubelet
-//! would report.
+//! A real Kubernetes API server on loopback, with its etcd. It has no nodes, so no pod runs, and
+//! tests write the status that a kubelet would report.
 
 use crate::{
     caller::{Answer, request},
@@ -122,7 +122,8 @@ impl KubernetesCluster {
         self.api.take().expect("it runs").end().await;
     }
 
-    /// Starts the controllers: they make ReplicaSets and pods for Deployments, and fill EndpointSlices.
+    /// Starts the controllers: they make ReplicaSets and pods for Deployments, and fill
+    /// EndpointSlices.
     pub async fn start_controllers(&mut self) {
         let arguments = [
             &format!("--kubeconfig={}", self.kubeconfig().display()),
@@ -169,7 +170,8 @@ impl KubernetesCluster {
         )
     }
 
-    /// Runs a program such as `kubectl` or `helm` as the administrator, with this on its standard input.
+    /// Runs a program such as `kubectl` or `helm` as the administrator, with this on its standard
+    /// input.
     pub async fn run(&self, program: &str, arguments: &[&str], input: &str) -> Output {
         let mut command = Command::new(newest(program));
         command
@@ -264,8 +266,9 @@ impl KubernetesCluster {
     }
 }
 
-/// The world of a node in a network where pods have the addresses 10.1.0.1, 10.1.0.2 and so on. They lead to 127.0.0.1, 127.0.0.2 and so on,
-/// which the API server does not accept as addresses of pods.
+/// The world of a node in a network where pods have the addresses 10.1.0.1, 10.1.0.2 and so on.
+/// They lead to 127.0.0.1, 127.0.0.2 and so on, which the API server does not accept as addresses
+/// of pods.
 pub fn pod_network() -> Arc<dyn World> {
     Arc::new(PodNetwork {
         real: RealWorld::new(),

@@ -1,4 +1,5 @@
-//! Runs other programs to their end. Some do a lot of work for one test, such as a browser script or a conformance suite.
+//! Runs other programs to their end. Some do a lot of work for one test, such as a browser script
+//! or a conformance suite.
 
 use std::{
     io,
@@ -7,10 +8,12 @@ use std::{
 };
 use tokio::{io::AsyncReadExt as _, process::Command, time::timeout};
 
-/// The timeout only ends a program that hangs. Beside the other tests on a slow machine, the longest one works for several minutes.
+/// The timeout only ends a program that hangs. Beside the other tests on a slow machine, the
+/// longest one works for several minutes.
 const TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Runs the command to its end. At the timeout it panics with all that the program has printed, which shows how far it got.
+/// Runs the command to its end. At the timeout it panics with all that the program has printed,
+/// which shows how far it got.
 pub(crate) async fn output_of(command: &mut Command) -> io::Result<Output> {
     let mut child = command
         .stdin(Stdio::null())

@@ -1,4 +1,5 @@
-//! A mock machine for a node. The test supplies the kernel's files, such as those in `/proc`, and triggers each check of memory usage.
+//! A mock machine for a node. The test supplies the kernel's files, such as those in `/proc`, and
+//! triggers each check of memory usage.
 
 use crate::{Gateway, gateway::read, real_world::pass_to_real, wait::until};
 use cluster::{BoxFuture, BoxStream, Disk, DiskFile, FileStamp, World, lock};
@@ -20,7 +21,8 @@ pub struct Machine {
     skipped: Mutex<Duration>,
 }
 
-/// A mock of the kernel's files, such as those in `/proc`. Only files that the test has written exist.
+/// A mock of the kernel's files, such as those in `/proc`. Only files that the test has written
+/// exist.
 #[derive(Default)]
 struct KernelFiles(Mutex<HashMap<PathBuf, String>>);
 
@@ -56,7 +58,8 @@ impl Machine {
         *lock(&self.skipped) += span;
     }
 
-    /// Sets the node's resident memory to `mebibytes`, and triggers a memory check. Returns false if the node has stopped checking.
+    /// Sets the node's resident memory to `mebibytes`, and triggers a memory check. Returns false
+    /// if the node has stopped checking.
     pub fn uses(&self, mebibytes: u64) -> bool {
         let kibibytes = mebibytes * 1024;
         self.write(

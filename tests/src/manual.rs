@@ -1,4 +1,5 @@
-//! Extracts code examples from the manual, so that tests run them exactly as written. Page paths are relative to `docs/`.
+//! Extracts code examples from the manual, so that tests run them exactly as written. Page paths
+//! are relative to `docs/`.
 
 /// Returns the first code block on a manual page that contains `text`.
 pub fn recipe(page: &str, text: &str) -> String {

@@ -1,7 +1,9 @@
-//! The `World` of a node on a [paused clock](crate::clock): a loopback network in memory, real files, and no threads.
+//! The `World` of a node on a [paused clock](crate::clock): a loopback network in memory, real
+//! files, and no threads.
 //!
-//! All nodes of a test share its runtime, because each runtime has a clock of its own. So a node's tasks cannot be ended. A node that is
-//! killed loses its sockets and files instead, and whatever it then asks of its world never completes.
+//! All nodes of a test share its runtime, because each runtime has a clock of its own. So a node's
+//! tasks cannot be ended. A node that is killed loses its sockets and files instead, and whatever
+//! it then asks of its world never completes.
 
 mod disk;
 mod host;
@@ -26,7 +28,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// Returns a world for one node: in memory if the test's clock is paused, and the real one otherwise.
+/// Returns a world for one node: in memory if the test's clock is paused, and the real one
+/// otherwise.
 pub fn world() -> Arc<dyn World> {
     match Network::of_test() {
         Some(network) => Arc::new(MemoryWorld {

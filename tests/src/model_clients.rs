@@ -1,4 +1,5 @@
-//! The official clients of OpenAI and MCP, MCP's server and its conformance suite. `tests/models/` has their scripts.
+//! The official clients of OpenAI and MCP, MCP's server and its conformance suite. `tests/models/`
+//! has their scripts.
 
 use crate::{
     long_programs::output_of,
@@ -23,7 +24,8 @@ pub async fn client(script: &str, arguments: &[&str]) -> String {
     printed(&run(&program, &format!("{SCRIPTS}/{script}"), arguments).await)
 }
 
-/// Starts an MCP server, and returns its address. The server creates the file `deleted` if its tool `delete_order` is called.
+/// Starts an MCP server, and returns its address. The server creates the file `deleted` if its tool
+/// `delete_order` is called.
 pub async fn mcp_server(deleted: &Path) -> (Peer, String) {
     let (server, port) = serve(
         &python(),

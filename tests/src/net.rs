@@ -1,4 +1,5 @@
-//! The sockets of a test's clients and endpoints: [in memory](crate::memory) if its clock is paused, and tokio's otherwise.
+//! The sockets of a test's clients and endpoints: [in memory](crate::memory) if its clock is
+//! paused, and tokio's otherwise.
 
 use crate::memory::{
     Host,
@@ -172,7 +173,8 @@ impl TcpListener {
         }
     }
 
-    /// Returns the kernel's socket, which another process can inherit. A listener in memory has none.
+    /// Returns the kernel's socket, which another process can inherit. A listener in memory has
+    /// none.
     pub fn into_std(self) -> io::Result<std::net::TcpListener> {
         match self.0 {
             Listening::Real(listener) => listener.into_std(),
@@ -190,7 +192,8 @@ pub(crate) fn bound_socket(address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
-    // The tests that run side by side share one process, and need more files together than the usual 1,024.
+    // The tests that run side by side share one process, and need more files together than the
+    // usual 1,024.
     static RAISED: Once = Once::new();
     RAISED.call_once(|| _ = rlimit::increase_nofile_limit(u64::MAX));
     if address.is_ipv4() {

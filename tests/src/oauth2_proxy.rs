@@ -1,5 +1,5 @@
-//! Runs oauth2-proxy, set up as its documentation describes for nginx's `auth_request`. `/oauth2/auth` reports whether a caller is logged
-//! in, and the login pages are below `/oauth2/`.
+//! Runs oauth2-proxy, set up as its documentation describes for nginx's `auth_request`.
+//! `/oauth2/auth` reports whether a caller is logged in, and the login pages are below `/oauth2/`.
 
 use crate::{
     certificates::Authority,

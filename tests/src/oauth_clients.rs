@@ -1,4 +1,5 @@
-//! Real OAuth client libraries that request tokens with their usual settings: Python's `authlib` and npm's `openid-client`.
+//! Real OAuth client libraries that request tokens with their usual settings: Python's `authlib`
+//! and npm's `openid-client`.
 //!
 //! Both take the arguments that `tests/oauth_clients/` describes, and print the same lines.
 

@@ -1,7 +1,7 @@
 //! An endpoint that records requests and responds as a test tells it to.
 //!
-//! Every request is checked by a strict parser of RFC 9112; if the gateway forwarded anything that it
-//! refuses, the test fails when its origin is dropped.
+//! Every request is checked by a strict parser of RFC 9112; if the gateway forwarded anything that
+//! it refuses, the test fails when its origin is dropped.
 
 use crate::{
     h1::{Decoder, Fields, Framing, Head, Io, Wire, request_faults},
@@ -93,7 +93,8 @@ impl Origin {
         .await
     }
 
-    /// Starts an endpoint that answers 200 with the body `ok`, for tests that inspect the received requests.
+    /// Starts an endpoint that answers 200 with the body `ok`, for tests that inspect the received
+    /// requests.
     pub async fn ok() -> Self {
         Self::saying("200 OK", "ok").await
     }
@@ -113,7 +114,8 @@ impl Origin {
         )
     }
 
-    /// Starts endpoints that answer 200 on the same port of 127.0.0.1, 127.0.0.2 and so on, like the hosts behind one DNS name.
+    /// Starts endpoints that answer 200 on the same port of 127.0.0.1, 127.0.0.2 and so on, like
+    /// the hosts behind one DNS name.
     pub async fn siblings<const COUNT: usize>() -> [Self; COUNT] {
         let script: Arc<Script> = Arc::new(|exchange: &mut Exchange| {
             Box::pin(async move {
@@ -394,7 +396,8 @@ impl Exchange {
         self.wire.send(bytes).await
     }
 
-    /// Sends a complete response with `Content-Length`. `fields` are header lines, including their line endings.
+    /// Sends a complete response with `Content-Length`. `fields` are header lines, including their
+    /// line endings.
     pub async fn answer(
         &mut self,
         status: &str,

@@ -29,7 +29,8 @@ pub struct Pebble {
 }
 
 impl Pebble {
-    /// Starts Pebble, which resolves `names` to 127.0.0.1 and validates challenges there on `http_port`.
+    /// Starts Pebble, which resolves `names` to 127.0.0.1 and validates challenges there on
+    /// `http_port`.
     pub async fn start(names: &[&str], http_port: u16, wants_external_account: bool) -> Self {
         let own = Authority::new();
         let server = NameServer::start().await;
@@ -135,7 +136,8 @@ impl Pebble {
                 .await
                 .filter(|shown| Some(&shown[..]) != before)
         };
-        // A member whose turn it is not begins up to twenty seconds later, and an attempt that fails by chance is repeated after five.
+        // A member whose turn it is not begins up to twenty seconds later, and an attempt that
+        // fails by chance is repeated after five.
         look_for(Duration::from_secs(60), renewed)
             .await
             .unwrap_or_else(|| panic!("no new certificate for {name} at {address}"))

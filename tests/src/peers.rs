@@ -79,7 +79,8 @@ pub fn shoal_program() -> PathBuf {
     }
 }
 
-/// Where `shoal` is, if it has been built. `.ci/run` names a copy, because each start of `cargo` may replace the file.
+/// Where `shoal` is, if it has been built. `.ci/run` names a copy, because each start of `cargo`
+/// may replace the file.
 pub(crate) fn built_shoal() -> PathBuf {
     std::env::var_os("SHOAL_CI_PROGRAMS").map_or_else(
         || beside_build("debug/shoal"),
@@ -87,7 +88,8 @@ pub(crate) fn built_shoal() -> PathBuf {
     )
 }
 
-/// Resolves a path within the cargo target directory, where `.ci/run peers` installs external programs.
+/// Resolves a path within the cargo target directory, where `.ci/run peers` installs external
+/// programs.
 pub fn beside_build(path: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a file");
     test.ancestors()
@@ -96,8 +98,8 @@ pub fn beside_build(path: &str) -> PathBuf {
         .join(path)
 }
 
-/// Returns the path of a program in the target directory's `peers/bin`, or else its bare name. For programs of which distributions have no
-/// suitable version.
+/// Returns the path of a program in the target directory's `peers/bin`, or else its bare name. For
+/// programs of which distributions have no suitable version.
 pub(crate) fn newest(program: &str) -> String {
     let file = beside_build("peers/bin").join(program);
     if file.exists() {

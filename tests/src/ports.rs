@@ -1,8 +1,9 @@
 //! Reserves loopback ports until the end of a test, even while nothing listens on them.
 //!
-//! Otherwise the kernel could give a free port to another test's server, which would then accept connections that should be refused. A
-//! socket that is bound but not listening prevents that. Servers can still bind the port explicitly, because they also set `SO_REUSEADDR`.
-//! Only Linux allows this, so on other systems the port is released at once.
+//! Otherwise the kernel could give a free port to another test's server, which would then accept
+//! connections that should be refused. A socket that is bound but not listening prevents that.
+//! Servers can still bind the port explicitly, because they also set `SO_REUSEADDR`. Only Linux
+//! allows this, so on other systems the port is released at once.
 
 use crate::{
     memory::network::Network,
@@ -16,7 +17,8 @@ use std::{
 use tokio::net::TcpSocket;
 
 thread_local! {
-    /// The sockets that reserve the current test's ports. Each test has its own thread, so they are closed when the test ends.
+    /// The sockets that reserve the current test's ports. Each test has its own thread, so they are
+    /// closed when the test ends.
     static KEPT: RefCell<Vec<TcpSocket>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -25,7 +27,8 @@ pub fn unused_address() -> SocketAddr {
     keep(([127, 0, 0, 1], 0).into()).expect("loopback has a free port")
 }
 
-/// A port that is unused on both 127.0.0.1 and ::1, unless the test starts something there. A name such as `localhost` leads to both.
+/// A port that is unused on both 127.0.0.1 and ::1, unless the test starts something there. A name
+/// such as `localhost` leads to both.
 pub fn unused_port_of_both_families() -> u16 {
     let mut ports = (0..100).map(|_| unused_address().port());
     ports
@@ -38,7 +41,8 @@ pub fn listen() -> TcpListener {
     TcpListener::at(unused_address()).expect("the port is kept for this test")
 }
 
-/// Fails the test unless loopback has more addresses than 127.0.0.1, as it has on Linux and not on macOS.
+/// Fails the test unless loopback has more addresses than 127.0.0.1, as it has on Linux and not on
+/// macOS.
 pub fn require_more_addresses() {
     bound_socket(([127, 100, 0, 2], 0).into())
         .expect("this test needs all of 127.0.0.0/8 on loopback");

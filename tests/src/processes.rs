@@ -75,14 +75,14 @@ pub struct ProcessNode {
 }
 
 impl ProcessNode {
-    /// Writes the node's file: what every node of a cluster needs, and `rest`. Each node has an address of loopback to itself, so that its
-    /// ports are still free when it is started again.
+    /// Writes the node's file: what every node of a cluster needs, and `rest`. Each node has an
+    /// address of loopback to itself, so that its ports are still free when it is started again.
     pub fn new(folder: &std::path::Path, number: u8, name: &'static str, rest: &str) -> Self {
         Self::in_region(folder, number, name, "eu", rest)
     }
 
-    /// Like `new`, in the given region. Concurrent tests need different values of `number`. The nodes in each block of ten numbers join the
-    /// first of that block: 1, 11 and so on.
+    /// Like `new`, in the given region. Concurrent tests need different values of `number`. The
+    /// nodes in each block of ten numbers join the first of that block: 1, 11 and so on.
     pub fn in_region(
         folder: &std::path::Path,
         number: u8,
@@ -140,8 +140,8 @@ impl ProcessNode {
         printed(&output).trim().to_string()
     }
 
-    /// Runs a `shoal` command against the node's admin API, in the parent of the nodes' directories. Returns the exit code, and the text of
-    /// stdout and stderr.
+    /// Runs a `shoal` command against the node's admin API, in the parent of the nodes'
+    /// directories. Returns the exit code, and the text of stdout and stderr.
     pub async fn ask(&self, release: &Release, arguments: &[&str]) -> (i32, String) {
         let mut command = Command::new(&release.0);
         command
@@ -249,7 +249,8 @@ impl Drop for ProcessNode {
     }
 }
 
-/// Whether the node at `address` reports on `/readyz` that it is ready. False if it is not running or is shutting down.
+/// Whether the node at `address` reports on `/readyz` that it is ready. False if it is not running
+/// or is shutting down.
 pub async fn is_ready(address: SocketAddr) -> bool {
     let answered = async {
         let mut caller = Caller::try_connect(address).await?;

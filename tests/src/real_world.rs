@@ -1,6 +1,8 @@
-//! A macro that delegates `World` methods to another world, so that a test's `World` defines only the methods that differ.
+//! A macro that delegates `World` methods to another world, so that a test's `World` defines only
+//! the methods that differ.
 
-/// Implements the listed methods of `World` by calling those of `self.real`. Use it inside `impl World`.
+/// Implements the listed methods of `World` by calling those of `self.real`. Use it inside
+/// `impl World`.
 macro_rules! pass_to_real {
     (@ now) => {
         fn now(&self) -> std::time::Instant {

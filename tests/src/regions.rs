@@ -1,7 +1,8 @@
 //! A network of two regions that a test can cut apart.
 //!
-//! Each region is a loopback address, and a node belongs to the region on whose address it listens for peers. Only the nodes' outgoing
-//! connections go through this network, so a test can always reach every node.
+//! Each region is a loopback address, and a node belongs to the region on whose address it listens
+//! for peers. Only the nodes' outgoing connections go through this network, so a test can always
+//! reach every node.
 
 use crate::real_world::pass_to_real;
 use cluster::{BoxFuture, BoxStream, World};

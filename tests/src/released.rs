@@ -91,7 +91,8 @@ impl ReleasedData {
         )
     }
 
-    /// Starts a node from the state directory, with the clock set to `seconds` since 1970, so that none of the stored data has expired.
+    /// Starts a node from the state directory, with the clock set to `seconds` since 1970, so that
+    /// none of the stored data has expired.
     pub async fn start_at(&self, seconds: u64) -> Gateway {
         copy_folder(&self.source.join("state"), &self.state_dir()).expect("a copy");
         self.start(&self.configuration(), seconds).await
@@ -129,7 +130,8 @@ impl ReleasedData {
         self.start(&self.configuration(), seconds).await
     }
 
-    /// Starts a node from the state directory of a pod. It reaches no API server, and its Gateways listen at this address.
+    /// Starts a node from the state directory of a pod. It reaches no API server, and its Gateways
+    /// listen at this address.
     pub async fn start_pod_at(&self, seconds: u64, gateways: Ipv4Addr) -> Gateway {
         let settings = format!(
             "ingress = {{ listen = ['main'] }}\n\
@@ -139,7 +141,8 @@ impl ReleasedData {
         self.start_pod_with(seconds, &settings).await
     }
 
-    /// Like `start_pod_at`, for a pod that serves only Ingresses and gives each host to one namespace.
+    /// Like `start_pod_at`, for a pod that serves only Ingresses and gives each host to one
+    /// namespace.
     pub async fn start_ingress_pod_at(&self, seconds: u64) -> Gateway {
         self.start_pod_with(
             seconds,
@@ -161,7 +164,8 @@ impl ReleasedData {
         self.start(&text, seconds).await
     }
 
-    /// Runs a `shoal` command against the node's admin API, and returns its output. Panics unless it exits with one of `exit_codes`.
+    /// Runs a `shoal` command against the node's admin API, and returns its output. Panics unless
+    /// it exits with one of `exit_codes`.
     pub async fn command(node: &Gateway, line: &str, exit_codes: &[i32]) -> String {
         let environment = [
             ("SHOAL_ADMIN", &*node.admin().to_string()),
@@ -195,7 +199,8 @@ impl ReleasedData {
         node
     }
 
-    /// Starts a node of this configuration with the clock set to `seconds` since 1970, and does not wait until it is ready.
+    /// Starts a node of this configuration with the clock set to `seconds` since 1970, and does not
+    /// wait until it is ready.
     pub async fn launch(&self, text: &str, seconds: u64, options: StartOptions) -> Gateway {
         let wall = UNIX_EPOCH + Duration::from_secs(seconds);
         let world = LonelyWorld {
@@ -250,7 +255,8 @@ fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A world with a clock of its own, in which only stand-ins can be connected to: other programs may have the ports of the former peers.
+/// A world with a clock of its own, in which only stand-ins can be connected to: other programs may
+/// have the ports of the former peers.
 struct LonelyWorld {
     real: Arc<dyn World>,
     begun: Instant,

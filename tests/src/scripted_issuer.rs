@@ -1,5 +1,5 @@
-//! A mock OIDC issuer whose responses the test sets, to imitate identity providers that cannot run locally. It signs in every user without
-//! asking for credentials.
+//! A mock OIDC issuer whose responses the test sets, to imitate identity providers that cannot run
+//! locally. It signs in every user without asking for credentials.
 
 use crate::{
     Answer, Origin,

@@ -1,4 +1,5 @@
-//! Configurations and requests that a module of `tests/journeys` shares with the module of the same name in `tests/system`.
+//! Configurations and requests that a module of `tests/journeys` shares with the module of the same
+//! name in `tests/system`.
 
 pub mod acme;
 pub mod bodies;

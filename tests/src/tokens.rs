@@ -1,4 +1,5 @@
-//! A mock JWT issuer on loopback. It signs the claims that a test provides, publishes its keys, and counts how often they are fetched.
+//! A mock JWT issuer on loopback. It signs the claims that a test provides, publishes its keys, and
+//! counts how often they are fetched.
 
 use crate::{clock::wall_time, net::TcpListener};
 use jsonwebtoken::{Algorithm, EncodingKey};

@@ -1,4 +1,5 @@
-//! A caller, a service and a collector built with OpenTelemetry's official Python packages, for testing traces through a gateway.
+//! A caller, a service and a collector built with OpenTelemetry's official Python packages, for
+//! testing traces through a gateway.
 
 use crate::{
     peers::{beside_build, missing},
@@ -68,7 +69,8 @@ impl TracedShop {
         self.call("", "").await
     }
 
-    /// Calls a URL, within a span unless a `header` is given, and returns all spans and log records that this has led to.
+    /// Calls a URL, within a span unless a `header` is given, and returns all spans and log records
+    /// that this has led to.
     pub async fn call(&mut self, url: &str, header: &str) -> Vec<Value> {
         self.input
             .write_all(format!("{url} {header}\n").as_bytes())

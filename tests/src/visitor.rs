@@ -1,4 +1,5 @@
-//! A minimal browser for login tests: it keeps cookies, follows redirects, and fills in the test issuer's login form.
+//! A minimal browser for login tests: it keeps cookies, follows redirects, and fills in the test
+//! issuer's login form.
 
 use crate::{Answer, ask, certificates::Authority};
 use std::{collections::BTreeMap, net::SocketAddr};
@@ -40,7 +41,8 @@ impl<'a> Visitor<'a> {
         }
     }
 
-    /// Sends one request, as a page's script would. An `address` that is only a path refers to the site, and a body is sent as a form.
+    /// Sends one request, as a page's script would. An `address` that is only a path refers to the
+    /// site, and a body is sent as a form.
     pub async fn send(
         &mut self,
         method: &str,
@@ -117,7 +119,8 @@ impl<'a> Visitor<'a> {
         self.open_until(address, "never").await
     }
 
-    /// Like `open`, but stops at a redirect to a URL that contains `stop`, and returns that redirect.
+    /// Like `open`, but stops at a redirect to a URL that contains `stop`, and returns that
+    /// redirect.
     pub async fn open_until(&mut self, address: &str, stop: &str) -> Answer {
         let mut answer = self.send("GET", address, &[NAVIGATION], "").await;
         for _ in 0..REDIRECTS_MAX {

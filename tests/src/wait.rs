@@ -1,4 +1,5 @@
-//! Helpers that wait for a condition, never for a fixed time. Every wait has a timeout and a description of what it waits for.
+//! Helpers that wait for a condition, never for a fixed time. Every wait has a timeout and a
+//! description of what it waits for.
 
 use std::{
     future::Future,
@@ -12,13 +13,16 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-/// The timeout of a wait for a node. It is shorter than a node's default timeouts of 30 s, so that none of those can end the wait.
+/// The timeout of a wait for a node. It is shorter than a node's default timeouts of 30 s, so that
+/// none of those can end the wait.
 pub const PATIENCE: Duration = Duration::from_secs(25);
 
-/// The timeout of a wait for the start of another program. It only ends a hang: no test is about how fast that program starts.
+/// The timeout of a wait for the start of another program. It only ends a hang: no test is about
+/// how fast that program starts.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The first pause between two polls of a condition. It doubles up to a maximum, so that a test that waits for a timer uses little CPU.
+/// The first pause between two polls of a condition. It doubles up to a maximum, so that a test
+/// that waits for a timer uses little CPU.
 const PAUSE_FIRST: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(32);
 
@@ -77,12 +81,14 @@ pub async fn eventually_some<T>(what: &str, find: impl AsyncFnMut() -> Option<T>
     within(what, poll(find)).await
 }
 
-/// Like [`eventually_some`], for callers that need another timeout or their own failure message. `None` once `patience` has passed.
+/// Like [`eventually_some`], for callers that need another timeout or their own failure message.
+/// `None` once `patience` has passed.
 pub async fn look_for<T>(patience: Duration, find: impl AsyncFnMut() -> Option<T>) -> Option<T> {
     timed("a condition", patience, poll(find)).await
 }
 
-/// The result of `work`, or `None` after `limit`. A wait that takes over a third of its limit is printed: on a busier machine it may fail.
+/// The result of `work`, or `None` after `limit`. A wait that takes over a third of its limit is
+/// printed: on a busier machine it may fail.
 async fn timed<T>(what: &str, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     let begun = Instant::now();
     let result = timeout(limit, work).await.ok()?;

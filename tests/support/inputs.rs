@@ -1,4 +1,5 @@
-//! Chooses between the small inputs of `cargo test` and the large ones of `.ci/run`. The tests of other crates include this file.
+//! Chooses between the small inputs of `cargo test` and the large ones of `.ci/run`. The tests of
+//! other crates include this file.
 
 /// Returns `large` with `SHOAL_LARGE_INPUTS=1`, and `small` otherwise.
 #[expect(clippy::disallowed_methods, reason = "this is a setting of the tests")]

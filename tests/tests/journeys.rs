@@ -1,7 +1,8 @@
 //! What a caller, an endpoint and an operator can rely on, each as one sentence.
 //!
-//! Every test starts a whole node on loopback from the text of a configuration, and meets it only over sockets. Tests that depend on
-//! time have a paused clock, and sockets in memory. Those that need other programs or the real clock are in `system.rs`.
+//! Every test starts a whole node on loopback from the text of a configuration, and meets it only
+//! over sockets. Tests that depend on time have a paused clock, and sockets in memory. Those that
+//! need other programs or the real clock are in `system.rs`.
 
 #![expect(
     clippy::disallowed_methods,

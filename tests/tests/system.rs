@@ -1,6 +1,7 @@
 //! The journeys that need other programs, earlier releases, or timers on the real clock.
 //!
-//! `cargo test --workspace` leaves them out. `.ci/run` installs what they need and runs them; a test whose program is missing fails.
+//! `cargo test --workspace` leaves them out. `.ci/run` installs what they need and runs them; a
+//! test whose program is missing fails.
 
 #![expect(
     clippy::disallowed_methods,

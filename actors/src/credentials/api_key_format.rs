@@ -1,8 +1,9 @@
 //! The format of an API key: `shl_ENV_ID_SECRET`, followed by a checksum.
 //!
-//! In `shl_live_7KqXw2TnB4sP_…`, the id is followed by 43 characters that encode 256 random bits, and by 6 characters that encode a CRC-32
-//! of everything before them. The prefix and the checksum let secret scanners recognise leaked keys, as they do GitHub's tokens, and let
-//! nodes refuse mistyped keys cheaply.
+//! In `shl_live_7KqXw2TnB4sP_…`, the id is followed by 43 characters that encode 256 random bits,
+//! and by 6 characters that encode a CRC-32 of everything before them. The prefix and the checksum
+//! let secret scanners recognise leaked keys, as they do GitHub's tokens, and let nodes refuse
+//! mistyped keys cheaply.
 
 use cluster::replica::RecordId;
 use config::Secret;
@@ -11,7 +12,8 @@ use std::fmt;
 const PREFIX: &[u8] = b"shl_";
 pub const ENV_MAX: usize = 16;
 
-/// The `ENV` part of an operator's API key, whose text is `shl_ENV_ID_SECRET` and a checksum. No route accepts such a key.
+/// The `ENV` part of an operator's API key, whose text is `shl_ENV_ID_SECRET` and a checksum. No
+/// route accepts such a key.
 pub use cluster::replica::OPERATOR_ENV;
 pub(super) const ID_LENGTH: usize = 12;
 const SECRET_LENGTH: usize = 43;
@@ -30,12 +32,14 @@ pub struct ApiKeyId([u8; ID_LENGTH]);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ParsedApiKey<'a> {
     pub(super) id: ApiKeyId,
-    /// The API key without its checksum. The key's replicated record stores the HMAC of these bytes.
+    /// The API key without its checksum. The key's replicated record stores the HMAC of these
+    /// bytes.
     pub(super) signed: &'a [u8],
 }
 
 impl ApiKeyId {
-    /// Makes a key id from `bits`, which are random, or a hash if repeating a request has to give the same key.
+    /// Makes a key id from `bits`, which are random, or a hash if repeating a request has to give
+    /// the same key.
     pub fn new(bits: u128) -> Self {
         Self(digits(&bits.to_be_bytes()))
     }
@@ -49,7 +53,8 @@ impl ApiKeyId {
         id.0.iter().all(u8::is_ascii_alphanumeric).then_some(id)
     }
 
-    /// Returns the id of the API key's replicated record: the CRC-32 of the key's id, which spreads record ids evenly, followed by the id.
+    /// Returns the id of the API key's replicated record: the CRC-32 of the key's id, which spreads
+    /// record ids evenly, followed by the id.
     pub fn record_id(self) -> RecordId {
         let mut id = [0; 16];
         let (spread, text) = id.split_at_mut(4);
@@ -71,7 +76,8 @@ impl ApiKeyId {
     }
 }
 
-/// Returns the bytes where an API key has its id, without further checks. Looking them up is cheaper than parsing the rest.
+/// Returns the bytes where an API key has its id, without further checks. Looking them up is
+/// cheaper than parsing the rest.
 pub(super) fn find_id(text: &[u8]) -> Option<&[u8; ID_LENGTH]> {
     if text.len() > LENGTH_MAX {
         return None;

@@ -1,13 +1,17 @@
 //! Authenticates API keys and checks their permissions.
 //!
-//! Requests read the registry without waiting: keys are in short lists, each of which is replaced as a whole when one of its keys changes.
-//! A key is found by its id and verified by an HMAC of the whole key, compared in constant time. A fast hash is enough for 256 random bits,
-//! and without the pepper (the HMAC's secret) a stolen copy of the records is worthless. After the first verification, a key is recognised
-//! by a shorter hash, which costs less and never leaves the process.
+//! Requests read the registry without waiting: keys are in short lists, each of which is replaced
+//! as a whole when one of its keys changes. A key is found by its id and verified by an HMAC of the
+//! whole key, compared in constant time. A fast hash is enough for 256 random bits, and without the
+//! pepper (the HMAC's secret) a stolen copy of the records is worthless. After the first
+//! verification, a key is recognised by a shorter hash, which costs less and never leaves the
+//! process.
 //!
-//! Keys of other gateways can be imported (`imported.rs`). They have no id in them and are found by their hash.
+//! Keys of other gateways can be imported (`imported.rs`). They have no id in them and are found by
+//! their hash.
 //!
-//! The registry does not persist the replicated records of keys and clients. It receives them through [`ApiKeyRegistry::apply_records`].
+//! The registry does not persist the replicated records of keys and clients. It receives them
+//! through [`ApiKeyRegistry::apply_records`].
 
 mod imported;
 mod peppers;
@@ -60,20 +64,23 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The number of shards of the API key registry. With 100,000 keys, each has about six. A lookup searches one shard, and a change copies
-/// it.
+/// The number of shards of the API key registry. With 100,000 keys, each has about six. A lookup
+/// searches one shard, and a change copies it.
 const SHARDS: usize = 1 << 14;
 
-/// One shard of API keys. Each key is listed with a part of its id's hash, so that a lookup reads no other key. A lookup costs two reads of
-/// memory that is probably not in the cache: the shard and the key.
+/// One shard of API keys. Each key is listed with a part of its id's hash, so that a lookup reads
+/// no other key. A lookup costs two reads of memory that is probably not in the cache: the shard
+/// and the key.
 type ApiKeyShard = SmallVec<[(u32, Arc<ApiKey>); 8]>;
 
-/// An API key's id and its new state in the registry; `None` if the key's replicated record is not valid.
+/// An API key's id and its new state in the registry; `None` if the key's replicated record is not
+/// valid.
 type ShardChange = (ApiKeyId, Option<Arc<ApiKey>>);
 
 /// All API keys that a node knows.
 pub struct ApiKeyRegistry {
-    /// The keys, sharded by id. Allocated for the first key, so that a node without keys does not allocate, search and drop shards.
+    /// The keys, sharded by id. Allocated for the first key, so that a node without keys does not
+    /// allocate, search and drop shards.
     shards: OnceLock<Shards<ApiKeyShard>>,
     /// The clients, by the ids of their records.
     clients: Mutex<BTreeMap<RecordId, Arc<Client>>>,
@@ -83,34 +90,41 @@ pub struct ApiKeyRegistry {
     peppers: ArcSwap<Vec<Pepper>>,
     /// The keys of an old pepper that were used, with their hashes under the active one.
     moved: Mutex<BTreeMap<ApiKeyId, MovedHash>>,
-    /// Whether imported keys move too. After a rotation by hand, there may be members of a release that would not find them.
+    /// Whether imported keys move too. After a rotation by hand, there may be members of a release
+    /// that would not find them.
     moves_imported: AtomicBool,
-    /// The ids of imported keys that have moved to another pepper, by the id that their new hash begins with.
+    /// The ids of imported keys that have moved to another pepper, by the id that their new hash
+    /// begins with.
     aliases: RwLock<BTreeMap<ApiKeyId, ApiKeyId>>,
-    /// The fast keyed hash that recognises API keys which were verified before. Its coefficients are derived from the first pepper (a
-    /// secret of the cluster) that the node received.
+    /// The fast keyed hash that recognises API keys which were verified before. Its coefficients
+    /// are derived from the first pepper (a secret of the cluster) that the node received.
     short: OnceLock<ShortHash>,
-    /// Whether the registry has ever held an API key imported from another gateway. If not, unknown keys are refused without hashing them.
+    /// Whether the registry has ever held an API key imported from another gateway. If not, unknown
+    /// keys are refused without hashing them.
     has_imported: AtomicBool,
     /// A cache from the text of an imported API key to the key's position in the shards.
     shortcuts: OnceLock<KeyShortcuts>,
-    /// The default terms of use of an API key (scopes, plan, expiry and so on), which most keys share.
+    /// The default terms of use of an API key (scopes, plan, expiry and so on), which most keys
+    /// share.
     default_terms: Arc<ApiKeyTerms>,
-    /// The signing keys and revocations of the JWTs that the cluster issues to clients in exchange for their secrets.
+    /// The signing keys and revocations of the JWTs that the cluster issues to clients in exchange
+    /// for their secrets.
     pub issued: IssuedTokens,
-    /// Whether the node still waits for the records of its cluster, so that any key or revocation may be missing.
+    /// Whether the node still waits for the records of its cluster, so that any key or revocation
+    /// may be missing.
     pub is_incomplete: AtomicBool,
 }
 
-/// An API key and its terms of use, such as scopes and expiry. The fields that every request reads come first: with the reference counts of
-/// the [`Arc`], they fit into one cache line.
+/// An API key and its terms of use, such as scopes and expiry. The fields that every request reads
+/// come first: with the reference counts of the [`Arc`], they fit into one cache line.
 #[repr(C)]
 pub struct ApiKey {
     pub id: ApiKeyId,
     /// When the key was last used, in minutes since 1970; 0 if never.
     used: AtomicU32,
-    /// A fast keyed hash of the API key's text, stored after its first full verification so that later requests are checked faster; 0
-    /// before. Guessing its 64 bits at a million requests per second would take more than 100,000 years.
+    /// A fast keyed hash of the API key's text, stored after its first full verification so that
+    /// later requests are checked faster; 0 before. Guessing its 64 bits at a million requests per
+    /// second would take more than 100,000 years.
     proven: AtomicU64,
     pub client: Arc<Client>,
     pub terms: Arc<ApiKeyTerms>,
@@ -121,7 +135,8 @@ pub struct ApiKey {
     ended: bool,
     /// When any node last used the key, also in earlier runs, in minutes since 1970; 0 if never.
     used_anywhere: AtomicU32,
-    /// The caller's identity, made when the key is first used: most keys are never presented to this node.
+    /// The caller's identity, made when the key is first used: most keys are never presented to
+    /// this node.
     identity: OnceLock<Arc<Identity>>,
     hash: [u8; 32],
 }
@@ -190,7 +205,8 @@ impl ApiKeyRegistry {
         self.authenticate_as(shown, ApiKeyPurpose::Operator, wall)
     }
 
-    /// Authenticates a client secret. The calling code has to check that the result's `client` is the expected one.
+    /// Authenticates a client secret. The calling code has to check that the result's `client` is
+    /// the expected one.
     pub fn authenticate_client_secret(
         &self,
         shown: &[u8],
@@ -237,8 +253,8 @@ impl ApiKeyRegistry {
         }
     }
 
-    /// Verifies the text `shown` and returns the cluster's API key that it matches, even an expired or revoked one. Returns `None` if any
-    /// part of the text is wrong.
+    /// Verifies the text `shown` and returns the cluster's API key that it matches, even an expired
+    /// or revoked one. Returns `None` if any part of the text is wrong.
     fn prove(&self, shown: &[u8], purpose: ApiKeyPurpose) -> Option<Arc<ApiKey>> {
         let key = self
             .find(find_id(shown)?)
@@ -258,13 +274,15 @@ impl ApiKeyRegistry {
         Some(key)
     }
 
-    /// Stores `short`, the fast hash of a verified API key, by which later requests recognise the key. Returns false, and clears the hash,
-    /// if the cluster secret (pepper) that verifies the key has been removed meanwhile.
+    /// Stores `short`, the fast hash of a verified API key, by which later requests recognise the
+    /// key. Returns false, and clears the hash, if the cluster secret (pepper) that verifies the
+    /// key has been removed meanwhile.
     fn remember_proof(&self, key: &ApiKey, short: u64) -> bool {
         key.remember_proof(short);
         let can_verify = self.can_verify(key);
         if !can_verify {
-            // The pepper was removed at the same time, and `set_peppers` may have cleared this key already.
+            // The pepper was removed at the same time, and `set_peppers` may have cleared this key
+            // already.
             key.remember_proof(0);
         }
         can_verify
@@ -326,8 +344,8 @@ impl ApiKeyRegistry {
         self.clients().values().any(|client| client.is_known())
     }
 
-    /// Merges the last-use times of API keys. Calls `latest` with the minute of each key's last use on this node, or 0, and stores the
-    /// result as its last use on any node.
+    /// Merges the last-use times of API keys. Calls `latest` with the minute of each key's last use
+    /// on this node, or 0, and stores the result as its last use on any node.
     pub fn exchange_last_uses(&self, mut latest: impl FnMut(ApiKeyId, u32) -> u32) {
         for shard in self.shards() {
             for (_, key) in shard.iter() {
@@ -345,8 +363,8 @@ impl ApiKeyRegistry {
         self.len() == 0
     }
 
-    /// Generates an API key, which is accepted once its replicated record has arrived. `None` while the node has no pepper (cluster
-    /// secret).
+    /// Generates an API key, which is accepted once its replicated record has arrived. `None` while
+    /// the node has no pepper (cluster secret).
     ///
     /// The random bytes in `chance` need not be secret, because the key also depends on the pepper.
     pub fn generate(&self, env: &str, id: ApiKeyId, chance: &[u8; 32]) -> Option<GeneratedApiKey> {
@@ -365,7 +383,8 @@ impl ApiKeyRegistry {
         })
     }
 
-    /// Applies replicated records of clients, API keys and issued tokens to the registry. Ignores records of other kinds.
+    /// Applies replicated records of clients, API keys and issued tokens to the registry. Ignores
+    /// records of other kinds.
     pub fn apply_records(&self, records: impl IntoIterator<Item = impl Borrow<Record>>) {
         let mut changed: BTreeMap<usize, Vec<ShardChange>> = BTreeMap::new();
         for record in records {
@@ -412,7 +431,8 @@ impl ApiKeyRegistry {
 
     fn apply_client(&self, record: &Record) {
         let ended = record.end.is_some();
-        // The profile of a deleted client is removed after a while, and its keys still have to be refused.
+        // The profile of a deleted client is removed after a while, and its keys still have to be
+        // refused.
         let profile = from_json::<ClientProfile>(record.content(CLIENT_PROFILE_GROUP))
             .or_else(|| ended.then(ClientProfile::default));
         let Some(profile) = profile else { return };
@@ -459,14 +479,16 @@ impl ApiKeyRegistry {
         self.clients().get(&id).cloned()
     }
 
-    /// Whether API keys refer to this client while the client's own replicated record is missing: it has yet to arrive, or was lost.
+    /// Whether API keys refer to this client while the client's own replicated record is missing:
+    /// it has yet to arrive, or was lost.
     pub fn is_client_missing(&self, client: RecordId) -> bool {
         self.clients()
             .get(&client)
             .is_some_and(|client| !client.is_known())
     }
 
-    /// Returns the client with this record id, or adds a placeholder: a key's record may arrive before its client's.
+    /// Returns the client with this record id, or adds a placeholder: a key's record may arrive
+    /// before its client's.
     fn client(&self, id: RecordId, name: &Arc<str>) -> Arc<Client> {
         self.clients()
             .entry(id)
@@ -512,19 +534,21 @@ impl ApiKeyRegistry {
     }
 }
 
-/// Returns the registry shard of an API key's id, and the hash bits (tag) that find the key in that shard. Nodes generate the ids, so
-/// callers cannot fill one shard.
+/// Returns the registry shard of an API key's id, and the hash bits (tag) that find the key in that
+/// shard. Nodes generate the ids, so callers cannot fill one shard.
 fn shard_and_tag(id: &[u8; ID_LENGTH]) -> (usize, u32) {
     let [a, b, c, d, e, f, g, h, i, j, k, l] = *id;
     let one = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
     let two = u64::from(u32::from_le_bytes([i, j, k, l]));
-    // Fibonacci hashing spreads similar ids (Knuth, The Art of Computer Programming 3, section 6.4).
+    // Fibonacci hashing spreads similar ids (Knuth, The Art of Computer Programming 3, section
+    // 6.4).
     let hash = (one ^ two << 17).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     ((hash >> 32) as usize % SHARDS, hash as u32)
 }
 
 impl ApiKey {
-    /// Returns the identity of a caller that presents this API key. It is created once and shared by all requests.
+    /// Returns the identity of a caller that presents this API key. It is created once and shared
+    /// by all requests.
     pub fn identity(&self) -> &Arc<Identity> {
         self.identity.get_or_init(|| {
             let ApiKeyTerms { scopes, plan, .. } = &*self.terms;
@@ -602,7 +626,8 @@ impl ApiKey {
         self.proven.store(short, Relaxed);
     }
 
-    /// Records the time of the key's last use. It writes once a minute, so that threads do not contend for the cache line.
+    /// Records the time of the key's last use. It writes once a minute, so that threads do not
+    /// contend for the cache line.
     fn record_use(&self, now: u64) {
         let now = (now / 60_000) as u32;
         if self.used.load(Relaxed) != now {
@@ -616,7 +641,8 @@ fn time_of_minute(minute: u32) -> Option<SystemTime> {
 }
 
 impl GeneratedApiKey {
-    /// Returns what the API key's replicated record stores to verify the key: its hash and owner, without the secret.
+    /// Returns what the API key's replicated record stores to verify the key: its hash and owner,
+    /// without the secret.
     pub fn to_proof(
         &self,
         client: Arc<str>,

@@ -1,5 +1,5 @@
-//! Decides whether an authentication provider accepts a client certificate, and which client it identifies. The listener has already
-//! verified the certificate.
+//! Decides whether an authentication provider accepts a client certificate, and which client it
+//! identifies. The listener has already verified the certificate.
 
 use crate::credentials::identity::{CertificateTexts, Client, Credential, Identity};
 use config::{CertificateField, CertificateNameKind, CertificatePolicy};
@@ -17,7 +17,8 @@ const SHOWN_NAMES_MAX: usize = 8;
 #[derive(Debug)]
 pub struct ShownCertificate {
     texts: Arc<CertificateTexts>,
-    /// The certificate's names, each with its kind and the identity that is made for the first request that needs it.
+    /// The certificate's names, each with its kind and the identity that is made for the first
+    /// request that needs it.
     names: Vec<(CertificateNameKind, Arc<str>, OnceLock<Arc<Identity>>)>,
     not_after: SystemTime,
 }
@@ -25,7 +26,8 @@ pub struct ShownCertificate {
 #[derive(Clone, PartialEq, Eq, Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum CertificateRefusal {
-    /// The certificate has expired since the handshake: connections and resumed sessions can outlast it.
+    /// The certificate has expired since the handshake: connections and resumed sessions can
+    /// outlast it.
     Expired,
     /// The listener has got a revocation list with the certificate since the handshake.
     Revoked,
@@ -35,7 +37,8 @@ pub enum CertificateRefusal {
 }
 
 impl ShownCertificate {
-    /// Wraps a verified client certificate. `names` are in the certificate's order. `text_of` gives the fields that are not lists of names.
+    /// Wraps a verified client certificate. `names` are in the certificate's order. `text_of` gives
+    /// the fields that are not lists of names.
     pub fn new(
         names: Vec<(CertificateNameKind, Arc<str>)>,
         text_of: impl Fn(CertificateField) -> String,

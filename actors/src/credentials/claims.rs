@@ -13,13 +13,14 @@ impl Claims {
         Self(members)
     }
 
-    /// Returns the claim with this name. A dot selects a member of a nested object, but a claim whose own name has dots, such as
-    /// `https://example.com/id`, takes precedence.
+    /// Returns the claim with this name. A dot selects a member of a nested object, but a claim
+    /// whose own name has dots, such as `https://example.com/id`, takes precedence.
     pub fn get(&self, name: &str) -> Option<&Value> {
         find(&self.0, name)
     }
 
-    /// The claim as text: a list becomes its entries with commas between them. `None` for objects, and for an empty claim.
+    /// The claim as text: a list becomes its entries with commas between them. `None` for objects,
+    /// and for an empty claim.
     pub fn text(&self, name: &str) -> Option<Cow<'_, str>> {
         match self.get(name)? {
             Value::Array(entries) => {
@@ -31,7 +32,8 @@ impl Claims {
         .filter(|text| !text.is_empty())
     }
 
-    /// Whether a claim has the required values: as its whole string, as list entries or, unless they are required whole, as words.
+    /// Whether a claim has the required values: as its whole string, as list entries or, unless
+    /// they are required whole, as words.
     pub fn meets(&self, name: &str, required: &RequiredValues) -> bool {
         let claim = self.get(name);
         required.is_met(|expected| match claim {
@@ -47,8 +49,8 @@ impl Claims {
         })
     }
 
-    /// Returns the roles in a claim: the entries of a list, a whole string, or the names of an object's members that are not `false` or
-    /// `null`.
+    /// Returns the roles in a claim: the entries of a list, a whole string, or the names of an
+    /// object's members that are not `false` or `null`.
     pub fn roles(&self, name: &str) -> Vec<Cow<'_, str>> {
         match self.get(name) {
             // Only these claims are defined as words (RFC 8693, section 4.2).
@@ -71,7 +73,8 @@ impl Claims {
         self.0.is_empty()
     }
 
-    /// Returns the union of these claims and those of `other`. If both have a claim of the same name, the value in `self` wins.
+    /// Returns the union of these claims and those of `other`. If both have a claim of the same
+    /// name, the value in `self` wins.
     pub fn joined_with(&self, other: &Self) -> Self {
         Self(other.0.clone().into_iter().chain(self.0.clone()).collect())
     }
@@ -93,7 +96,8 @@ impl Claims {
         }
     }
 
-    /// Whether the issuer has left the claim out because it is too long. Entra ID does so with more than 200 groups.
+    /// Whether the issuer has left the claim out because it is too long. Entra ID does so with more
+    /// than 200 groups.
     pub fn is_left_out(&self, name: &str) -> bool {
         let elsewhere = self
             .0

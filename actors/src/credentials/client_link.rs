@@ -1,4 +1,5 @@
-//! Applies `clients` of a provider: gives a caller that an issuer or a CA has named the record of that client, or a name of its own.
+//! Applies `clients` of a provider: gives a caller that an issuer or a CA has named the record of
+//! that client, or a name of its own.
 
 use crate::credentials::{
     api_keys::{ApiKeyRegistry, KeyRefusal, client_record_id},
@@ -8,8 +9,8 @@ use cluster::lock;
 use config::{AuthProvider, ClientNames};
 use std::sync::Arc;
 
-/// Returns the caller as the rest of the request sees it. The result is kept with `caller` until any client's record changes. Without
-/// `records`, no client has one.
+/// Returns the caller as the rest of the request sees it. The result is kept with `caller` until
+/// any client's record changes. Without `records`, no client has one.
 pub fn link(
     caller: Arc<Identity>,
     provider: &AuthProvider,

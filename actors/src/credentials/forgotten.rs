@@ -1,6 +1,8 @@
-//! Which cached answers of issuers and authorisation services an operator has told all nodes to forget.
+//! Which cached answers of issuers and authorisation services an operator has told all nodes to
+//! forget.
 //!
-//! A node counts the orders as they arrive, and an answer notes the count at which it was asked for. So no clocks are compared.
+//! A node counts the orders as they arrive, and an answer notes the count at which it was asked
+//! for. So no clocks are compared.
 
 use cluster::lock;
 use serde::{Deserialize, Serialize};
@@ -47,7 +49,8 @@ impl ForgottenAnswers {
         self.count.load(SeqCst)
     }
 
-    /// Whether an order after the first `count` concerns a caller with these names. Every order concerns one without a name.
+    /// Whether an order after the first `count` concerns a caller with these names. Every order
+    /// concerns one without a name.
     pub fn has_since(&self, count: u64, names: &[impl AsRef<str>]) -> bool {
         let is_named = |name: &str| {
             lock(&self.last)

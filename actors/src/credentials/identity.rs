@@ -1,7 +1,9 @@
-//! The identity of an authenticated caller: its client, credential, scopes and plan and, if the credential is a token, its claims.
+//! The identity of an authenticated caller: its client, credential, scopes and plan and, if the
+//! credential is a token, its claims.
 //!
-//! Limits, templates, the access log and `explain` read an [`Identity`] and do not depend on the kind of credential. The code that verifies
-//! a credential creates the identity: for API keys, [`ApiKey::identity`](crate::credentials::api_keys::ApiKey::identity), for tokens,
+//! Limits, templates, the access log and `explain` read an [`Identity`] and do not depend on the
+//! kind of credential. The code that verifies a credential creates the identity: for API keys,
+//! [`ApiKey::identity`](crate::credentials::api_keys::ApiKey::identity), for tokens,
 //! [`TokenVerifier::verify`](crate::credentials::token_verifier::TokenVerifier::verify).
 
 use crate::credentials::{
@@ -30,7 +32,8 @@ static X_SHOAL_CLIENT: HeaderName = HeaderName::from_static("x-shoal-client");
 static X_SHOAL_KEY: HeaderName = HeaderName::from_static("x-shoal-key");
 static X_SHOAL_SCOPES: HeaderName = HeaderName::from_static("x-shoal-scopes");
 
-/// The identity of an authenticated caller. It is immutable; the data that can change at run time is in its [`Client`].
+/// The identity of an authenticated caller. It is immutable; the data that can change at run time
+/// is in its [`Client`].
 #[derive(Debug)]
 pub struct Identity {
     pub client: Arc<Client>,
@@ -40,8 +43,8 @@ pub struct Identity {
     pub scopes: Vec<Arc<str>>,
     /// The scopes, separated by spaces, as endpoints receive them. `None` where there are none.
     pub scopes_header: Option<HeaderValue>,
-    /// The [`header_fields`](Self::header_fields) serialised as HTTP/1.1 header lines. They are built once, because every request that
-    /// forwards the caller's identity writes them.
+    /// The [`header_fields`](Self::header_fields) serialised as HTTP/1.1 header lines. They are
+    /// built once, because every request that forwards the caller's identity writes them.
     pub h1_fields: Box<[u8]>,
     pub roles: Vec<Arc<str>>,
     /// The claims of the caller's token. Empty for other credentials.
@@ -50,7 +53,8 @@ pub struct Identity {
     pub certificate: Option<Arc<CertificateTexts>>,
     /// The session of a browser that has signed in.
     pub session: Option<Arc<SessionHandle>>,
-    /// For a session: hashes of the claim lookups that `claims` can answer. The session's cookie omits other claims.
+    /// For a session: hashes of the claim lookups that `claims` can answer. The session's cookie
+    /// omits other claims.
     pub(super) known_claims: Option<Box<[u32]>>,
     /// The credential's own plan, which takes precedence over the client's.
     plan: Option<Arc<str>>,
@@ -67,8 +71,8 @@ pub(super) struct LinkedIdentity {
     pub(super) identity: Option<Arc<Identity>>,
 }
 
-/// The fields of a client certificate as strings for template placeholders, in the order of [`CertificateField`]. A field that the
-/// certificate lacks is an empty string.
+/// The fields of a client certificate as strings for template placeholders, in the order of
+/// [`CertificateField`]. A field that the certificate lacks is an empty string.
 #[derive(Debug)]
 pub struct CertificateTexts(pub [String; CertificateField::COUNT]);
 
@@ -82,14 +86,15 @@ pub enum Credential {
     Password(Arc<str>),
     /// The id of a caller that an external authentication service has accepted.
     External(Arc<str>),
-    /// A webhook signature. Holds the name of the authentication provider whose secret has signed the request body.
+    /// A webhook signature. Holds the name of the authentication provider whose secret has signed
+    /// the request body.
     Webhook(Arc<str>),
     /// The fingerprint of a client certificate.
     Certificate(Arc<str>),
 }
 
-/// A client: the owner of credentials such as API keys. The identities of all its credentials share this value, so that a change applies to
-/// all of them at once.
+/// A client: the owner of credentials such as API keys. The identities of all its credentials share
+/// this value, so that a change applies to all of them at once.
 #[derive(Debug)]
 pub struct Client {
     pub name: Arc<str>,
@@ -99,7 +104,8 @@ pub struct Client {
     /// The client's id in other systems.
     reference: ArcSwapOption<Arc<str>>,
     attributes: ArcSwapOption<ClientAttributes>,
-    /// Whether the client's record has arrived. Until then its state is unknown, and its API keys are refused.
+    /// Whether the client's record has arrived. Until then its state is unknown, and its API keys
+    /// are refused.
     known: AtomicBool,
     disabled: AtomicBool,
     ended: AtomicBool,
@@ -108,7 +114,8 @@ pub struct Client {
     assertion_keys: ArcSwapOption<AssertionKeys>,
 }
 
-/// The public keys that verify a client's signed assertions, and the scopes allowed in tokens issued for such an assertion.
+/// The public keys that verify a client's signed assertions, and the scopes allowed in tokens
+/// issued for such an assertion.
 pub struct AssertionKeys {
     pub keys: KeySet,
     pub scopes: Vec<Arc<str>>,
@@ -242,12 +249,14 @@ impl Identity {
         }
     }
 
-    /// Returns a field of the client certificate, or `None` if there is no certificate or it lacks the field.
+    /// Returns a field of the client certificate, or `None` if there is no certificate or it lacks
+    /// the field.
     pub fn certificate_field(&self, field: CertificateField) -> Option<&str> {
         Some(&*self.certificate.as_ref()?.0[field as usize]).filter(|text| !text.is_empty())
     }
 
-    /// Returns this identity with the scopes, roles, claims and certificate of `other` added, for a request with two credentials.
+    /// Returns this identity with the scopes, roles, claims and certificate of `other` added, for a
+    /// request with two credentials.
     pub fn joined_with(self: Arc<Self>, other: &Self) -> Arc<Self> {
         if other.scopes.is_empty()
             && other.roles.is_empty()
@@ -356,14 +365,16 @@ impl Client {
         }
     }
 
-    /// Creates a client that has no stored record, because its name comes from a credential other than shoal's own API keys.
+    /// Creates a client that has no stored record, because its name comes from a credential other
+    /// than shoal's own API keys.
     pub fn external(name: Arc<str>) -> Self {
         let client = Self::new(name);
         client.known.store(true, Release);
         client
     }
 
-    /// Updates the client from its replicated record: plan, reference, attributes, and whether it is disabled or deleted (`ended`).
+    /// Updates the client from its replicated record: plan, reference, attributes, and whether it
+    /// is disabled or deleted (`ended`).
     pub(crate) fn update(&self, profile: ClientProfile, ended: bool) {
         self.plan.store(profile.plan.map(Arc::new));
         self.reference.store(profile.reference.map(Arc::new));

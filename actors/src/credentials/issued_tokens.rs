@@ -1,7 +1,7 @@
 //! Tokens that the cluster issues itself, as JWT access tokens (RFC 9068).
 //!
-//! Signing keys and token revocations are replicated to all nodes. Every node can therefore issue tokens and verify those of any other
-//! node, even during a network partition between regions.
+//! Signing keys and token revocations are replicated to all nodes. Every node can therefore issue
+//! tokens and verify those of any other node, even during a network partition between regions.
 
 pub use super::token_records::{
     IssuedTokens, SIGNING_KEY_GROUP,
@@ -48,8 +48,8 @@ pub struct SignedToken {
     pub expires: u64,
 }
 
-/// Generates a key for signing JWTs, which takes a tenth of a second. Returns `None` while the node has no pepper, the cluster secret that
-/// encrypts the private key.
+/// Generates a key for signing JWTs, which takes a tenth of a second. Returns `None` while the node
+/// has no pepper, the cluster secret that encrypts the private key.
 pub fn generate_signing_key(
     registry: &ApiKeyRegistry,
     wall: SystemTime,
@@ -130,14 +130,16 @@ impl ApiKeyRegistry {
         })
     }
 
-    /// Whether an issued token may still be used: it has not been revoked, and neither has its client.
+    /// Whether an issued token may still be used: it has not been revoked, and neither has its
+    /// client.
     pub fn is_token_active(&self, token: &SignedToken, wall: SystemTime) -> bool {
         token.expires > unix_seconds(wall)
             && token.client.is_active()
             && !self.issued.revoked().contains_key(&token.id)
     }
 
-    /// Returns the client that a verified token was issued to. Fails if the token is revoked, or if the client is deleted or disabled.
+    /// Returns the client that a verified token was issued to. Fails if the token is revoked, or if
+    /// the client is deleted or disabled.
     pub(crate) fn owner_of_token(&self, claims: &Claims) -> Result<Arc<Client>, TokenRefusal> {
         let (id, client) = self.token_owner(claims)?;
         if client.is_active() && !self.issued.revoked().contains_key(&id) {
@@ -147,8 +149,9 @@ impl ApiKeyRegistry {
         }
     }
 
-    /// Returns the id of the record that would revoke a token, and the token's client. The `jti` claim begins with the client's record id,
-    /// so the token does not match a later client of the same name.
+    /// Returns the id of the record that would revoke a token, and the token's client. The `jti`
+    /// claim begins with the client's record id, so the token does not match a later client of the
+    /// same name.
     fn token_owner(&self, claims: &Claims) -> Result<(RecordId, Arc<Client>), TokenRefusal> {
         let text = claims
             .get("jti")

@@ -1,5 +1,5 @@
-//! Signed tokens (JWT) and the keys that verify them (JWK), as their standards define them. `token_verifier` decides which issuers are
-//! trusted.
+//! Signed tokens (JWT) and the keys that verify them (JWK), as their standards define them.
+//! `token_verifier` decides which issuers are trusted.
 
 mod compact_token;
 mod key_material;
@@ -12,5 +12,6 @@ pub use key_material::KeyFault;
 pub use key_set::{KeySet, UnusedKey, VerifyingKey};
 pub use refusal::TokenRefusal;
 
-/// The `client_assertion_type` of a client that proves itself with a signed token (RFC 7523, section 2.2).
+/// The `client_assertion_type` of a client that proves itself with a signed token (RFC 7523,
+/// section 2.2).
 pub const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";

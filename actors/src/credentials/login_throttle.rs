@@ -2,17 +2,20 @@
 //!
 //! Two rules decide whether the secret of a login attempt is checked at all:
 //!
-//! - One address, one login name: after `FREE_TRIES` failed logins the address has to wait, and the wait doubles with each further failure.
-//!   The correct secret is also refused during the wait, so an attempt reveals nothing.
-//! - Many addresses, one login name: after `FREE_TRIES_OF_NAME` failed logins from addresses where the account has not signed in lately,
-//!   only one such address may try at a time (`turns.rs`). Addresses with a recent successful login are exempt, so that an attacker cannot
-//!   lock out the account's owner.
+//! - One address, one login name: after `FREE_TRIES` failed logins the address has to wait, and the
+//!   wait doubles with each further failure. The correct secret is also refused during the wait, so
+//!   an attempt reveals nothing.
+//! - Many addresses, one login name: after `FREE_TRIES_OF_NAME` failed logins from addresses where
+//!   the account has not signed in lately, only one such address may try at a time (`turns.rs`).
+//!   Addresses with a recent successful login are exempt, so that an attacker cannot lock out the
+//!   account's owner.
 //!
-//! A name that does not exist is treated like any other. Names and addresses are kept as keyed hashes, in memory of a fixed size.
+//! A name that does not exist is treated like any other. Names and addresses are kept as keyed
+//! hashes, in memory of a fixed size.
 //!
-//! Call [`LoginThrottle::check`] before verifying a secret, and again right before a slow password hash, because other logins may have
-//! failed while the request waited for a thread. The check reserves nothing, so any number of concurrent requests with the correct secret
-//! pass.
+//! Call [`LoginThrottle::check`] before verifying a secret, and again right before a slow password
+//! hash, because other logins may have failed while the request waited for a thread. The check
+//! reserves nothing, so any number of concurrent requests with the correct secret pass.
 
 mod bounded_map;
 mod known_networks;
@@ -37,53 +40,61 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The number of failed logins for one name from one address after which that address has to wait before it tries again.
+/// The number of failed logins for one name from one address after which that address has to wait
+/// before it tries again.
 const FREE_TRIES: u32 = 5;
-/// How long an address has to wait after `FREE_TRIES` failed logins for one name. The wait doubles with each further failure.
+/// How long an address has to wait after `FREE_TRIES` failed logins for one name. The wait doubles
+/// with each further failure.
 const WAIT_MIN: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// The number of failed logins for one name, from addresses where it has not signed in lately, after which these addresses may only try one
-/// at a time.
+/// The number of failed logins for one name, from addresses where it has not signed in lately,
+/// after which these addresses may only try one at a time.
 const FREE_TRIES_OF_NAME: u32 = 20;
 
 /// A count of failed logins is forgotten after this time without another failure.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60 * 60);
 
-/// The most login names, and the most pairs of name and address, whose failed logins are counted. Both tables together take 14 MB when
-/// full.
+/// The most login names, and the most pairs of name and address, whose failed logins are counted.
+/// Both tables together take 14 MB when full.
 const ENTRIES_MAX: usize = 65_536;
 
-/// Successful logins are recorded only once per this interval for each pair of login name and address.
+/// Successful logins are recorded only once per this interval for each pair of login name and
+/// address.
 const SUCCESS_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const SUCCESS_SLOTS: usize = 1024;
 
-/// Slows down the guessing of passwords and secrets by counting failed logins per login name and address.
+/// Slows down the guessing of passwords and secrets by counting failed logins per login name and
+/// address.
 #[derive(Debug)]
 pub struct LoginThrottle {
     hasher: RandomState,
     /// Whether any failed login is remembered. If not, [`Self::check`] takes no lock.
     has_wrong: AtomicBool,
-    /// The successful logins that were recorded lately, as hashes of name and network. A login found here is not recorded again, so most
-    /// requests with a correct secret take no lock.
+    /// The successful logins that were recorded lately, as hashes of name and network. A login
+    /// found here is not recorded again, so most requests with a correct secret take no lock.
     successes: Box<[AtomicU64]>,
-    /// The time of the first successful login, from which the intervals in `successes` are numbered.
+    /// The time of the first successful login, from which the intervals in `successes` are
+    /// numbered.
     began: OnceLock<Instant>,
     state: Mutex<ThrottleState>,
 }
 
 #[derive(Debug)]
 struct ThrottleState {
-    /// The counts of failed logins by login name and network, with the time when a successful login last cleared each count.
+    /// The counts of failed logins by login name and network, with the time when a successful login
+    /// last cleared each count.
     callers: WrongSecrets<Option<Instant>>,
-    /// The counts of failed logins by login name. Once a name has too many, its entry also tracks which caller may try next.
+    /// The counts of failed logins by login name. Once a name has too many, its entry also tracks
+    /// which caller may try next.
     names: WrongSecrets<Option<Turns>>,
     known: KnownNetworks,
     /// The time of the last failed login for any name; `None` if none is remembered.
     last_wrong: Option<Instant>,
 }
 
-/// The keys under which login attempts are counted: a hash of the login name, and one of the name together with the caller's network.
+/// The keys under which login attempts are counted: a hash of the login name, and one of the name
+/// together with the caller's network.
 #[derive(Clone, Copy)]
 struct LoginKey {
     name: u64,
@@ -97,7 +108,8 @@ impl Default for LoginThrottle {
 }
 
 impl LoginThrottle {
-    /// Creates a throttle that counts failed logins for up to `capacity` login names, and for as many pairs of name and address.
+    /// Creates a throttle that counts failed logins for up to `capacity` login names, and for as
+    /// many pairs of name and address.
     fn with_capacity(capacity: usize) -> Self {
         let state = ThrottleState {
             callers: WrongSecrets::new(capacity, FREE_TRIES - 1),
@@ -114,7 +126,8 @@ impl LoginThrottle {
         }
     }
 
-    /// Checks whether a login for this name from this address may be tried now. The error is how long the caller has to wait.
+    /// Checks whether a login for this name from this address may be tried now. The error is how
+    /// long the caller has to wait.
     #[inline]
     pub fn check(&self, name: &str, from: IpAddr, now: Instant) -> Result<(), Duration> {
         if self.has_wrong.load(Relaxed) {
@@ -124,7 +137,8 @@ impl LoginThrottle {
         }
     }
 
-    /// Returns what [`Self::check`] would, without entering the caller in the lottery for the next login attempt on a throttled account.
+    /// Returns what [`Self::check`] would, without entering the caller in the lottery for the next
+    /// login attempt on a throttled account.
     pub fn peek(&self, name: &str, from: IpAddr, now: Instant) -> Result<(), Duration> {
         let key = self.key(name, from);
         let mut state = self.lock();
@@ -158,8 +172,9 @@ impl LoginThrottle {
         self.success_slot(key).store(0, Relaxed);
     }
 
-    /// Records a successful login for `name` from this address. It clears the count of failed logins there only once per `FORGOTTEN_AFTER`,
-    /// or the owner's logins would keep giving new tries to an attacker who shares the address.
+    /// Records a successful login for `name` from this address. It clears the count of failed
+    /// logins there only once per `FORGOTTEN_AFTER`, or the owner's logins would keep giving new
+    /// tries to an attacker who shares the address.
     ///
     /// It is cheap enough to call for each request.
     pub fn record_success(&self, name: &str, from: IpAddr, now: Instant) {
@@ -175,7 +190,8 @@ impl LoginThrottle {
         }
     }
 
-    /// Returns the slot in `successes` for a name and network. It uses the hash's upper bits, because the stored lower bits vary with time.
+    /// Returns the slot in `successes` for a name and network. It uses the hash's upper bits,
+    /// because the stored lower bits vary with time.
     fn success_slot(&self, key: LoginKey) -> &AtomicU64 {
         &self.successes[(key.caller >> 32) as usize % SUCCESS_SLOTS]
     }
@@ -194,8 +210,8 @@ impl LoginThrottle {
 }
 
 impl ThrottleState {
-    /// Returns the number of failed logins for this name from this address. The error is how long the caller still has to wait because of
-    /// them.
+    /// Returns the number of failed logins for this name from this address. The error is how long
+    /// the caller still has to wait because of them.
     fn check_caller(&mut self, key: LoginKey, now: Instant) -> Result<u32, Duration> {
         let Some(caller) = self.callers.get(key.caller, now) else {
             return Ok(0);
@@ -208,8 +224,9 @@ impl ThrottleState {
         }
     }
 
-    /// Returns the state that lets one caller at a time try this login name, if it applies to this caller: the name has had too many failed
-    /// logins, and has not signed in from the caller's network lately.
+    /// Returns the state that lets one caller at a time try this login name, if it applies to this
+    /// caller: the name has had too many failed logins, and has not signed in from the caller's
+    /// network lately.
     fn turns(&mut self, key: LoginKey, now: Instant) -> Option<&mut Turns> {
         let turns = self.names.get(key.name, now)?.more.as_mut()?;
         (!self.known.contains(key, now)).then_some(turns)
@@ -241,7 +258,8 @@ impl ThrottleState {
         }
     }
 
-    /// Clears the tables of failed logins if all their counts have expired. Returns whether no failed login is remembered any more.
+    /// Clears the tables of failed logins if all their counts have expired. Returns whether no
+    /// failed login is remembered any more.
     fn forget(&mut self, now: Instant) -> bool {
         let is_over = self.last_wrong.is_none_or(|last| is_forgotten(last, now));
         if is_over && self.last_wrong.take().is_some() {
@@ -252,7 +270,8 @@ impl ThrottleState {
     }
 }
 
-/// Returns how long an address has to wait after its last failed login, when it has had `wrong` of them for one name.
+/// Returns how long an address has to wait after its last failed login, when it has had `wrong` of
+/// them for one name.
 fn wait_after(wrong: u32) -> Duration {
     match wrong.checked_sub(FREE_TRIES) {
         None => Duration::ZERO,
@@ -260,7 +279,8 @@ fn wait_after(wrong: u32) -> Duration {
     }
 }
 
-/// The part of an address that one caller cannot choose freely: all of IPv4, the first 64 bits of IPv6.
+/// The part of an address that one caller cannot choose freely: all of IPv4, the first 64 bits of
+/// IPv6.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => address.into(),

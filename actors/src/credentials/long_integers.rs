@@ -1,11 +1,14 @@
-//! Keeps the digits of integers beyond 64 bits. `serde_json` rounds them, which would give two callers the same identifier.
+//! Keeps the digits of integers beyond 64 bits. `serde_json` rounds them, which would give two
+//! callers the same identifier.
 
 use serde_json::{Map, Value};
 
-/// Claims that have to stay numbers. Some issuers write a huge `exp` for a token that never expires.
+/// Claims that have to stay numbers. Some issuers write a huge `exp` for a token that never
+/// expires.
 const DATES: [&str; 3] = ["exp", "nbf", "iat"];
 
-/// Replaces each rounded integer in `members`, which were parsed from `json`, by its digits as a string.
+/// Replaces each rounded integer in `members`, which were parsed from `json`, by its digits as a
+/// string.
 pub fn keep_digits(mut members: Map<String, Value>, json: &[u8]) -> Map<String, Value> {
     if members.values().any(has_float)
         && let Ok(exact) = serde_json::from_slice::<Map<String, Value>>(&quote_long_integers(json))

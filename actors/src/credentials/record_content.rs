@@ -1,4 +1,5 @@
-//! The JSON content of the replicated records of clients and API keys. Edits preserve unknown fields, which later releases may have added.
+//! The JSON content of the replicated records of clients and API keys. Edits preserve unknown
+//! fields, which later releases may have added.
 
 use bytes::Bytes;
 use ipnet::IpNet;
@@ -14,14 +15,17 @@ use std::{
 pub const CLIENT_PROFILE_GROUP: u32 = 1;
 /// The number of the field group that holds the public keys in a client's replicated record.
 pub const CLIENT_KEYS_GROUP: u32 = 2;
-/// The number of the field group that holds the password in a client's replicated record. A client with a password is a user.
+/// The number of the field group that holds the password in a client's replicated record. A client
+/// with a password is a user.
 pub const USER_PASSWORD_GROUP: u32 = 3;
 /// The number of the field group that holds a user's scopes and roles in its replicated record.
 pub const USER_TERMS_GROUP: u32 = 4;
-/// The number of the field group that holds the hash and owner in an API key's replicated record. The group changes only if an import
-/// assigns the key to another client, if the key moves to a new pepper, or if a user who signs in gets a new token in place of an old one.
+/// The number of the field group that holds the hash and owner in an API key's replicated record.
+/// The group changes only if an import assigns the key to another client, if the key moves to a new
+/// pepper, or if a user who signs in gets a new token in place of an old one.
 pub use cluster::replica::API_KEY_PROOF_GROUP;
-/// The number of the field group that holds the terms of use, such as the expiry, in an API key's replicated record.
+/// The number of the field group that holds the terms of use, such as the expiry, in an API key's
+/// replicated record.
 pub use cluster::replica::API_KEY_TERMS_GROUP;
 
 /// Attributes that operators have set on a client, by name.
@@ -36,13 +40,15 @@ pub struct ClientProfile {
     pub name: Arc<str>,
     #[serde(skip_serializing_if = "is_empty")]
     pub note: Arc<str>,
-    /// The name of the client's plan. Of the limits that set a `plan`, those with this one count the client's requests.
+    /// The name of the client's plan. Of the limits that set a `plan`, those with this one count
+    /// the client's requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<Arc<str>>,
     /// The client's id in other systems, such as Kong's `custom_id`.
     #[serde(rename = "ref", skip_serializing_if = "Option::is_none")]
     pub reference: Option<Arc<str>>,
-    /// The name of the import source, such as another gateway, that has set `reference`; `None` if an operator has set it.
+    /// The name of the import source, such as another gateway, that has set `reference`; `None` if
+    /// an operator has set it.
     #[serde(rename = "ref_source", skip_serializing_if = "Option::is_none")]
     pub reference_source: Option<Arc<str>>,
     /// The client's name in the system that it was imported from, if that differs from `name`.
@@ -107,7 +113,8 @@ pub struct ApiKeyProof {
     pub hash: Arc<str>,
     /// When the key was created, in milliseconds since 1970.
     pub made: u64,
-    /// Identifies the request that created the API key, if that request is idempotent: repeating it has to give the same key.
+    /// Identifies the request that created the API key, if that request is idempotent: repeating it
+    /// has to give the same key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wish: Option<Arc<str>>,
     /// For an imported key, the name that the operator has given to the import source.
@@ -139,19 +146,22 @@ pub struct ApiKeyTerms {
     /// When the key expires, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
-    /// When the API key stops being valid because another key has replaced it, in milliseconds since 1970.
+    /// When the API key stops being valid because another key has replaced it, in milliseconds
+    /// since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retires: Option<u64>,
     #[serde(skip_serializing_if = "is_false")]
     pub disabled: bool,
-    /// Whether an import disabled the key, because the imported file omitted the key or marked it as `blocked`. A later import can enable
-    /// such a key again.
+    /// Whether an import disabled the key, because the imported file omitted the key or marked it
+    /// as `blocked`. A later import can enable such a key again.
     #[serde(skip_serializing_if = "is_false")]
     pub missing: bool,
-    /// Why the API key must not be used, according to the last import from another gateway that said anything about it.
+    /// Why the API key must not be used, according to the last import from another gateway that
+    /// said anything about it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub blocked: Option<Arc<str>>,
-    /// The networks that an import has set. An import lifts only these, and none that an operator has set.
+    /// The networks that an import has set. An import lifts only these, and none that an operator
+    /// has set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub source_networks: Vec<IpNet>,
     #[serde(flatten)]
@@ -193,7 +203,8 @@ fn is_false(flag: &bool) -> bool {
 mod tests {
     use super::*;
 
-    /// Checks that a record is read completely and written as the same text. The names of the fields are the format.
+    /// Checks that a record is read completely and written as the same text. The names of the
+    /// fields are the format.
     fn check<T: for<'a> Deserialize<'a> + Serialize>(
         stored: &'static str,
         rest: impl Fn(&T) -> &UnknownFields,

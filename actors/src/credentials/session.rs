@@ -1,8 +1,9 @@
-//! The session of a browser that has signed in: what its cookie holds, and when it has to be renewed or has ended.
+//! The session of a browser that has signed in: what its cookie holds, and when it has to be
+//! renewed or has ended.
 //!
-//! Nodes do not store sessions. The session cookie is encrypted with a key derived from the pepper (a secret of the cluster), and a logout
-//! is stored as a replicated revocation record. All times are seconds since 1970. The node's `request/features/login.rs` applies these rules to
-//! requests.
+//! Nodes do not store sessions. The session cookie is encrypted with a key derived from the pepper
+//! (a secret of the cluster), and a logout is stored as a replicated revocation record. All times
+//! are seconds since 1970. The node's `request/features/login.rs` applies these rules to requests.
 
 mod kept_claims;
 mod pending_login;
@@ -24,21 +25,25 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::{sync::Arc, time::Duration};
 
-/// A session's token is refreshed when a fifth of its lifetime is left, but at most this many seconds before it expires.
+/// A session's token is refreshed when a fifth of its lifetime is left, but at most this many
+/// seconds before it expires.
 const EARLY_MAX: u64 = 60;
 
-/// The seconds after which a session is refreshed again while requests to the OIDC issuer's UserInfo endpoint fail.
+/// The seconds after which a session is refreshed again while requests to the OIDC issuer's
+/// UserInfo endpoint fail.
 const USER_INFO_RETRY: u64 = 30;
 
-/// The allowed clock skew between nodes, in seconds: a logout also ends sessions that seem to have begun this much later.
+/// The allowed clock skew between nodes, in seconds: a logout also ends sessions that seem to have
+/// begun this much later.
 const CLOCKS_APART_MAX: u64 = 30;
 
-/// The claims by which an operator can name a user whose sessions are to be revoked, in addition to the claim that is configured as the
-/// client's name.
+/// The claims by which an operator can name a user whose sessions are to be revoked, in addition to
+/// the claim that is configured as the client's name.
 const USER_CLAIMS: [&str; 4] = ["sub", "oid", "email", "preferred_username"];
 
-/// The tokens and claims that an OIDC issuer has returned for an authorization code or a refresh token. It has secrets, so it cannot be
-/// printed. Nodes of release 0.3.0 send only the first five fields.
+/// The tokens and claims that an OIDC issuer has returned for an authorization code or a refresh
+/// token. It has secrets, so it cannot be printed. Nodes of release 0.3.0 send only the first five
+/// fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Grant {
@@ -50,7 +55,8 @@ pub struct Grant {
     pub issued: u64,
     pub lifetime: u64,
     pub origins: Option<ClaimOrigins>,
-    /// The claims from only the ID token or only the user info. It is set instead of `claims` if a refresh returned only one of the two.
+    /// The claims from only the ID token or only the user info. It is set instead of `claims` if a
+    /// refresh returned only one of the two.
     pub part: Option<ClaimPart>,
     pub has_user_info_failed: bool,
     /// Why claims are missing, for operators.
@@ -59,11 +65,13 @@ pub struct Grant {
     pub id_token: Option<String>,
 }
 
-/// A browser's session, as stored in its cookie. The field names are part of the cookie, which later releases have to read.
+/// A browser's session, as stored in its cookie. The field names are part of the cookie, which
+/// later releases have to read.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Session {
     pub id: u64,
-    /// Hashes of the user's names and of the issuer's session id. Revoking one of these hashes ends all sessions that have it.
+    /// Hashes of the user's names and of the issuer's session id. Revoking one of these hashes ends
+    /// all sessions that have it.
     marks: Vec<u64>,
     pub began: u64,
     /// How often the session has been refreshed.
@@ -77,15 +85,18 @@ pub struct Session {
     /// The ID token, kept for the logout at the issuer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id_token: Option<String>,
-    /// Set while refreshes fail to renew all of the session's claims: the expiry of the last token that came with all of them.
+    /// Set while refreshes fail to renew all of the session's claims: the expiry of the last token
+    /// that came with all of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     confirmed_until: Option<u64>,
-    /// The id of the first session of this user in this browser, if later logins have replaced it. One logout ends them all.
+    /// The id of the first session of this user in this browser, if later logins have replaced it.
+    /// One logout ends them all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_id: Option<u64>,
 }
 
-/// The ids and start time of a browser session, which are enough to check whether a logout has revoked it.
+/// The ids and start time of a browser session, which are enough to check whether a logout has
+/// revoked it.
 #[derive(Debug)]
 pub struct SessionHandle {
     pub provider: Box<str>,
@@ -94,7 +105,8 @@ pub struct SessionHandle {
     began: u64,
 }
 
-/// Selects the browser sessions that a revocation ends: one session, those of an issuer's session, or those of a user.
+/// Selects the browser sessions that a revocation ends: one session, those of an issuer's session,
+/// or those of a user.
 #[derive(Clone, Copy)]
 pub enum SessionMark<'a> {
     /// One session, by its id.
@@ -110,7 +122,8 @@ pub enum SessionFault {
     Missing,
     Damaged,
     Expired,
-    /// The session lacks a claim or token that the configuration now needs, and cannot be refreshed.
+    /// The session lacks a claim or token that the configuration now needs, and cannot be
+    /// refreshed.
     Outdated,
     SignedOut,
     RefreshRefused,
@@ -125,7 +138,8 @@ pub enum Standing {
     Due,
     /// The session cannot be used without a refresh.
     NeedsRefresh,
-    /// The session's claims have been expired for longer than the `stale_ok` setting allows, and a refresh has just failed to renew them.
+    /// The session's claims have been expired for longer than the `stale_ok` setting allows, and a
+    /// refresh has just failed to renew them.
     Unconfirmed,
     Over(SessionFault),
 }
@@ -140,8 +154,8 @@ impl SessionMark<'_> {
         u128::from_be_bytes(RecordId::of(RecordKind::REVOKED_TOKEN, text.as_bytes()).0) as u64
     }
 
-    /// Returns the id of the record that revokes these sessions. It includes the provider, so that one issuer cannot end another's
-    /// sessions.
+    /// Returns the id of the record that revokes these sessions. It includes the provider, so that
+    /// one issuer cannot end another's sessions.
     pub fn record(self, provider: &str) -> RecordId {
         record_of(self.number(), provider)
     }
@@ -253,7 +267,8 @@ impl Session {
         kept_claims::covers(&self.kept.known, needed)
     }
 
-    /// Returns the session ids that a logout revokes: this session's, and that of the first session that it has replaced.
+    /// Returns the session ids that a logout revokes: this session's, and that of the first session
+    /// that it has replaced.
     pub fn ids(&self) -> [Option<u64>; 2] {
         [Some(self.id), self.first_id]
     }
@@ -274,8 +289,9 @@ impl Session {
         is_revoked(provider, (self.ids(), &self.marks, self.began), revoked)
     }
 
-    /// Decides whether the session is usable, needs a refresh or is over. `needed` lists the claims that the route reads. `stale_ok` is how
-    /// long after its token has expired a session may be used without a refresh.
+    /// Decides whether the session is usable, needs a refresh or is over. `needed` lists the claims
+    /// that the route reads. `stale_ok` is how long after its token has expired a session may be
+    /// used without a refresh.
     pub fn standing<'a>(
         &self,
         (policy, stale_ok): (&LoginPolicy, Option<Duration>),
@@ -329,7 +345,8 @@ impl Session {
             .of_session(Arc::new(handle), known)
     }
 
-    /// Names the largest claim or token in the session, for an operator who has to make the cookie fit.
+    /// Names the largest claim or token in the session, for an operator who has to make the cookie
+    /// fit.
     pub fn largest_part(&self) -> String {
         let tokens = [
             ("the access token, by `forward`", &self.access),
@@ -347,7 +364,8 @@ impl Session {
 }
 
 impl Identity {
-    /// Whether the identity can answer the claim lookups in `needed`. A session holds only the claims that were read when it was made.
+    /// Whether the identity can answer the claim lookups in `needed`. A session holds only the
+    /// claims that were read when it was made.
     pub fn knows_claims<'a>(&self, needed: impl Iterator<Item = ClaimUse<'a>>) -> bool {
         self.known_claims
             .as_ref()

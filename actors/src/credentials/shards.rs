@@ -1,7 +1,8 @@
 //! A table of shards that requests read without waiting. Each shard is replaced as a whole.
 //!
-//! Dropping an `ArcSwap` visits an entry for each thread of the process, so dropping thousands of them holds up a worker. A shard is
-//! therefore created by its first write, and unused shards cost almost nothing to list or drop.
+//! Dropping an `ArcSwap` visits an entry for each thread of the process, so dropping thousands of
+//! them holds up a worker. A shard is therefore created by its first write, and unused shards cost
+//! almost nothing to list or drop.
 
 use arc_swap::{ArcSwap, Guard};
 use std::sync::{Arc, OnceLock};

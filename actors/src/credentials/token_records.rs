@@ -1,4 +1,5 @@
-//! The signing keys and revocations of the tokens that the cluster issues, as read from its replicated records.
+//! The signing keys and revocations of the tokens that the cluster issues, as read from its
+//! replicated records.
 
 pub(super) mod signing_key;
 
@@ -27,10 +28,12 @@ use std::{
 /// The number of the field group that holds the key in a signing key's replicated record.
 pub const SIGNING_KEY_GROUP: u32 = 1;
 
-/// The most issued tokens that may be revoked within a day, so that no client can fill the storage that API keys need.
+/// The most issued tokens that may be revoked within a day, so that no client can fill the storage
+/// that API keys need.
 const REVOKED_MAX: usize = 100_000;
 
-/// How long a revocation is kept, in seconds: the longest lifetime of a token, plus an hour for clock skew.
+/// How long a revocation is kept, in seconds: the longest lifetime of a token, plus an hour for
+/// clock skew.
 const REVOKED_KEPT: u64 = 25 * 60 * 60;
 
 /// The signing keys and revocations of the tokens that the cluster issues, read from its records.
@@ -82,7 +85,8 @@ impl IssuedTokens {
         self.revoked().len() < REVOKED_MAX
     }
 
-    /// Drops the revocations of tokens that have expired, if at least `count` revocations are stored.
+    /// Drops the revocations of tokens that have expired, if at least `count` revocations are
+    /// stored.
     fn forget_revoked(&self, now: u64, count: usize) {
         let mut revoked = self.revoked();
         if revoked.len() >= count {

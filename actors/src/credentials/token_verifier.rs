@@ -1,7 +1,8 @@
 //! Verifies signed tokens (JWT) and builds the caller's identity from their claims.
 //!
-//! A token is parsed, its signature is verified with one of the issuer's keys, and only then are its claims trusted. The result is cached
-//! with the key set that verified it, so a new key set starts with an empty cache. The node fetches the keys; [`key_refresh`] decides when.
+//! A token is parsed, its signature is verified with one of the issuer's keys, and only then are
+//! its claims trusted. The result is cached with the key set that verified it, so a new key set
+//! starts with an empty cache. The node fetches the keys; [`key_refresh`] decides when.
 
 mod claim_checks;
 pub mod introspection;
@@ -29,8 +30,9 @@ use verified_tokens::VerifiedTokens;
 /// The most keys that are tried on a token that does not name its key.
 const TRIES_MAX: usize = 8;
 
-/// The prefix of a placeholder key id that means "any key set (JWKS) of the issuer except the one with this checksum". Nodes request it
-/// from each other like a real key id, in order to get a changed key set.
+/// The prefix of a placeholder key id that means "any key set (JWKS) of the issuer except the one
+/// with this checksum". Nodes request it from each other like a real key id, in order to get a
+/// changed key set.
 const OTHER_KEYS: &str = "\0other than ";
 
 /// Verifies the JWTs of one authentication provider.
@@ -46,7 +48,8 @@ struct CurrentKeys {
     set: KeySet,
     /// The bytes that the key set was parsed from.
     source: Vec<u8>,
-    /// A placeholder key id that counts as unknown until the issuer's key set changes, so that asking for it means asking for other keys.
+    /// A placeholder key id that counts as unknown until the issuer's key set changes, so that
+    /// asking for it means asking for other keys.
     other_keys: String,
     verified: VerifiedTokens,
 }
@@ -69,8 +72,8 @@ impl TokenVerifier {
         }
     }
 
-    /// Reloads the keys that verify the cluster's own tokens if its records have changed. Any change, a revocation too, empties the cache
-    /// of verified tokens.
+    /// Reloads the keys that verify the cluster's own tokens if its records have changed. Any
+    /// change, a revocation too, empties the cache of verified tokens.
     pub fn follow_records(&self, wall: SystemTime) {
         let Some(records) = &self.records else { return };
         let version = records.issued.version().to_le_bytes();
@@ -83,7 +86,8 @@ impl TokenVerifier {
         &self.policy
     }
 
-    /// Replaces the issuer's keys. If the current keys were parsed from the same `source`, they and the cache of verified tokens are kept.
+    /// Replaces the issuer's keys. If the current keys were parsed from the same `source`, they and
+    /// the cache of verified tokens are kept.
     pub fn set_keys(&self, source: &[u8], set: KeySet) {
         if !self.has_keys_of(source) {
             let other_keys = format!("{OTHER_KEYS}{:08x}", crc32fast::hash(source));
@@ -109,7 +113,8 @@ impl TokenVerifier {
         self.keys.load().as_ref().map(|keys| keys.source.clone())
     }
 
-    /// Drops all of the issuer's keys. Called when fetches have failed for so long that the keys must no longer verify tokens.
+    /// Drops all of the issuer's keys. Called when fetches have failed for so long that the keys
+    /// must no longer verify tokens.
     pub fn clear_keys(&self) {
         self.keys.store(None);
     }
@@ -120,7 +125,8 @@ impl TokenVerifier {
         read(keys.as_ref().map_or(&[], |keys| keys.set.keys()))
     }
 
-    /// Returns the keys in the issuer's key set (JWKS) that cannot be used to verify JWTs, each with the reason.
+    /// Returns the keys in the issuer's key set (JWKS) that cannot be used to verify JWTs, each
+    /// with the reason.
     pub fn unused_keys(&self) -> Vec<UnusedKey> {
         self.keys
             .load()
@@ -128,8 +134,8 @@ impl TokenVerifier {
             .map_or_else(Vec::new, |keys| keys.set.unused().to_vec())
     }
 
-    /// Whether the issuer's current key set may have a key with this id. A placeholder id from [`Self::other_keys`] counts as known once
-    /// the key set has changed.
+    /// Whether the issuer's current key set may have a key with this id. A placeholder id from
+    /// [`Self::other_keys`] counts as known once the key set has changed.
     pub fn knows_key(&self, id: &str) -> bool {
         self.keys.load().as_ref().is_some_and(|keys| {
             if id.starts_with(OTHER_KEYS) {
@@ -140,8 +146,9 @@ impl TokenVerifier {
         })
     }
 
-    /// Returns a placeholder key id that counts as unknown until the issuer's key set changes. It serves to ask for new keys when no real
-    /// id is missing: an issuer may replace a key under its old id, or give it none.
+    /// Returns a placeholder key id that counts as unknown until the issuer's key set changes. It
+    /// serves to ask for new keys when no real id is missing: an issuer may replace a key under its
+    /// old id, or give it none.
     pub fn other_keys(&self) -> Option<String> {
         self.keys
             .load()
@@ -188,7 +195,8 @@ impl TokenVerifier {
         Ok(identity)
     }
 
-    /// Verifies a token's signature. Returns the current key set and the key in it that has signed the token.
+    /// Verifies a token's signature. Returns the current key set and the key in it that has signed
+    /// the token.
     fn find_signer<'k>(
         &self,
         keys: Option<&'k CurrentKeys>,
@@ -218,7 +226,8 @@ impl TokenVerifier {
     }
 }
 
-/// Builds a caller's identity from a token's claims: those in `names`, or else the usual ones. `known` is the client if it has a record.
+/// Builds a caller's identity from a token's claims: those in `names`, or else the usual ones.
+/// `known` is the client if it has a record.
 pub(super) fn identity_of(
     claims: Claims,
     names: &ClaimNames,
@@ -242,8 +251,8 @@ pub(super) fn identity_of(
         };
         found.into_iter().map(|word| Arc::from(&*word)).collect()
     };
-    // Version 1 of Entra ID's tokens has `appid`, version 2 and OpenID Connect have `azp`, and RFC 9068 has `client_id`. Kong identifies a
-    // consumer by `iss`.
+    // Version 1 of Entra ID's tokens has `appid`, version 2 and OpenID Connect have `azp`, and RFC
+    // 9068 has `client_id`. Kong identifies a consumer by `iss`.
     let client = first(&names.client, &["client_id", "azp", "appid", "sub", "iss"])
         .unwrap_or_else(|| super::identity::UNNAMED_CLIENT.into());
     // `sub` differs between applications of Entra ID, `oid` does not.

@@ -1,7 +1,9 @@
-//! Verifies the signatures of webhooks from GitHub, Stripe, Slack, Shopify, and senders that follow Standard Webhooks.
+//! Verifies the signatures of webhooks from GitHub, Stripe, Slack, Shopify, and senders that follow
+//! Standard Webhooks.
 //!
-//! All these senders sign the body with HMAC-SHA256. They differ in the prefix that is signed with the body, and in how the signature is
-//! encoded. [`WebhookVerifier::read_head`] does the checks that need only the headers; [`WebhookVerifier::verify`] then checks the body.
+//! All these senders sign the body with HMAC-SHA256. They differ in the prefix that is signed with
+//! the body, and in how the signature is encoded. [`WebhookVerifier::read_head`] does the checks
+//! that need only the headers; [`WebhookVerifier::verify`] then checks the body.
 
 use hex::FromHex;
 use strum::IntoStaticStr;
@@ -22,7 +24,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// A base64 decoder as lenient as the senders' own libraries: padding may be missing, and the spare bits of the last digit may be set.
+/// A base64 decoder as lenient as the senders' own libraries: padding may be missing, and the spare
+/// bits of the last digit may be set.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new()
@@ -38,7 +41,8 @@ pub struct WebhookVerifier {
     header: HeaderName,
     keys: Vec<hmac::Key>,
     tolerance: Duration,
-    /// The sender's identity. It is the same for all secrets, so that limits and message ids survive a secret rotation.
+    /// The sender's identity. It is the same for all secrets, so that limits and message ids
+    /// survive a secret rotation.
     identity: Arc<Identity>,
 }
 
@@ -70,7 +74,8 @@ impl WebhookVerifier {
     /// Creates the verifier of the provider `name`, which also becomes the name of the client.
     pub fn new(name: &str, header: HeaderName, policy: &WebhookPolicy) -> Self {
         let bytes = |secret: &Secret| match secret.reveal() {
-            // Only the placeholder for a secret that is not at hand can fail here. It then verifies nothing.
+            // Only the placeholder for a secret that is not at hand can fail here. It then verifies
+            // nothing.
             digits if policy.is_base64 => BASE64
                 .decode(digits.replace('-', "+").replace('_', "/"))
                 .ok(),
@@ -97,7 +102,8 @@ impl WebhookVerifier {
         }
     }
 
-    /// Refuses a request whose signature is missing or malformed, or whose time is not within the tolerance of `now`.
+    /// Refuses a request whose signature is missing or malformed, or whose time is not within the
+    /// tolerance of `now`.
     pub fn read_head(
         &self,
         headers: &HeaderMap,
@@ -122,8 +128,8 @@ impl WebhookVerifier {
         }
     }
 
-    /// Accepts the body if any of its signatures matches a configured secret. The body is hashed once for each secret, however many
-    /// signatures there are.
+    /// Accepts the body if any of its signatures matches a configured secret. The body is hashed
+    /// once for each secret, however many signatures there are.
     pub fn verify(
         &self,
         head: &SignedHead,
@@ -152,7 +158,8 @@ impl SignatureRefusal {
         self.into()
     }
 
-    /// Returns the error message for the sender's delivery log, where people look first. It reveals nothing about the secrets.
+    /// Returns the error message for the sender's delivery log, where people look first. It reveals
+    /// nothing about the secrets.
     pub fn caller_text(&self) -> String {
         match self {
             Self::Missing(name) => {
@@ -226,7 +233,8 @@ fn slack(value: &[u8], headers: &HeaderMap) -> Result<(SignedHead, u64), Signatu
     ))
 }
 
-/// Parses Stripe's signature header, `t=TIME,v1=HEX,v1=HEX`, which signs `TIME.BODY`. Other entries, such as `v0`, are ignored.
+/// Parses Stripe's signature header, `t=TIME,v1=HEX,v1=HEX`, which signs `TIME.BODY`. Other
+/// entries, such as `v0`, are ignored.
 fn stripe(value: &[u8]) -> Result<(SignedHead, u64), SignatureRefusal> {
     let entries = |key: &'static [u8]| {
         value
@@ -254,7 +262,8 @@ fn stripe(value: &[u8]) -> Result<(SignedHead, u64), SignatureRefusal> {
     ))
 }
 
-/// Parses a Standard Webhooks signature header, `v1,BASE64 v1,BASE64`, which signs `ID.TIME.BODY`. Other versions are ignored.
+/// Parses a Standard Webhooks signature header, `v1,BASE64 v1,BASE64`, which signs `ID.TIME.BODY`.
+/// Other versions are ignored.
 fn standard(value: &[u8], headers: &HeaderMap) -> Result<(SignedHead, u64), SignatureRefusal> {
     let required = |name, other_name, missing| {
         field(headers, name, Some(other_name))?.ok_or(SignatureRefusal::Malformed(missing))
@@ -289,8 +298,9 @@ fn standard(value: &[u8], headers: &HeaderMap) -> Result<(SignedHead, u64), Sign
     ))
 }
 
-/// Returns the value of a header that may have two names; `None` if it is absent or empty. Fails if the header is repeated or its two names
-/// have different values, because an endpoint might then read a value that was not verified.
+/// Returns the value of a header that may have two names; `None` if it is absent or empty. Fails if
+/// the header is repeated or its two names have different values, because an endpoint might then
+/// read a value that was not verified.
 fn field<'a>(
     headers: &'a HeaderMap,
     name: &str,

@@ -1,8 +1,10 @@
-//! The actor of one rate limiter shard. It frees the token buckets of idle keys, and exchanges usage with other nodes.
+//! The actor of one rate limiter shard. It frees the token buckets of idle keys, and exchanges
+//! usage with other nodes.
 //!
-//! Requests do not depend on the actor: they find buckets and take tokens themselves, and a full shard reclaims buckets for new keys by
-//! itself. While the actor is down, idle buckets are freed later, and the node does not learn what other nodes admit. The node then keeps
-//! enforcing its last leases (its shares of the limits), and limits new keys locally.
+//! Requests do not depend on the actor: they find buckets and take tokens themselves, and a full
+//! shard reclaims buckets for new keys by itself. While the actor is down, idle buckets are freed
+//! later, and the node does not learn what other nodes admit. The node then keeps enforcing its
+//! last leases (its shares of the limits), and limits new keys locally.
 
 use super::{
     Limiter, LimiterMemory, SHARDS, ShardSync, SweepResult, key::KeyHash, table::SHARD_BITS,
@@ -28,36 +30,42 @@ use std::{
 use strum::IntoStaticStr;
 use tokio::sync::oneshot;
 
-/// Time between the sweeps of two neighbouring shards, so that shards are never swept at the same time.
+/// Time between the sweeps of two neighbouring shards, so that shards are never swept at the same
+/// time.
 const STEP: Duration = Duration::from_millis(50);
 
-/// The time between two sweeps of one rate limiter shard for idle keys. Each sweep visits a bounded number of token buckets and goes on
-/// where the last one ended.
+/// The time between two sweeps of one rate limiter shard for idle keys. Each sweep visits a bounded
+/// number of token buckets and goes on where the last one ended.
 const ROUND: Duration = STEP.saturating_mul(SHARDS as u32);
 
-/// The most messages from other nodes that may wait for one rate limiter shard. Dropped ones do no harm, because nodes repeat their
-/// reports.
+/// The most messages from other nodes that may wait for one rate limiter shard. Dropped ones do no
+/// harm, because nodes repeat their reports.
 const MESSAGES_MAX: usize = 64;
 
-/// How many low bits of a shard's incarnation number, which orders its messages to other nodes, count within one process. Each start of the
-/// shard's actor gets 256 incarnation numbers, and moves to the next one when the sequence numbers of its message items run out.
+/// How many low bits of a shard's incarnation number, which orders its messages to other nodes,
+/// count within one process. Each start of the shard's actor gets 256 incarnation numbers, and
+/// moves to the next one when the sequence numbers of its message items run out.
 const INCARNATION_BITS: u32 = 20;
 const START_BITS: u32 = 8;
 
-/// The most status queries that may wait for the actor of one rate limiter shard. Further ones are refused.
+/// The most status queries that may wait for the actor of one rate limiter shard. Further ones are
+/// refused.
 const QUERIES_MAX: usize = 16;
 
 /// The rate limiter's access to the cluster: its members, and sending messages to them.
 pub trait ClusterHandle: Send + Sync + 'static {
     fn view(&self) -> Arc<ClusterView>;
 
-    /// Returns this process's generation, which is higher than that of any earlier process with the same node name.
+    /// Returns this process's generation, which is higher than that of any earlier process with the
+    /// same node name.
     fn generation(&self) -> u64;
 
-    /// Returns how many other nodes this node knew in its last run, and since when it has been waiting for them.
+    /// Returns how many other nodes this node knew in its last run, and since when it has been
+    /// waiting for them.
     fn remembered_nodes(&self) -> (usize, Instant);
 
-    /// Returns the nodes known from the last run that this node has not heard from since it started.
+    /// Returns the nodes known from the last run that this node has not heard from since it
+    /// started.
     fn missed_nodes(&self) -> MissedNodes;
 
     /// Whether this node has a link to any other.
@@ -66,11 +74,13 @@ pub trait ClusterHandle: Send + Sync + 'static {
     /// Whether this node has a link to the member on which something has arrived recently.
     fn has_link_to(&self, member: &str) -> bool;
 
-    /// Sends a message to the member `to` if it is reachable. Never waits, and may lose the message.
+    /// Sends a message to the member `to` if it is reachable. Never waits, and may lose the
+    /// message.
     fn send_message(&self, to: &Arc<str>, message: LimitMessage);
 }
 
-/// The senders to the actor of one rate limiter shard: one for messages from other nodes, and one for status queries.
+/// The senders to the actor of one rate limiter shard: one for messages from other nodes, and one
+/// for status queries.
 #[derive(Clone)]
 pub struct ShardHandle {
     messages: MailboxSender<ShardMessage>,
@@ -81,8 +91,8 @@ pub struct ShardHandle {
 #[derive(Clone, Default)]
 pub struct ShardHandles(Vec<ShardHandle>);
 
-/// Creates the actor of one of the rate limiter's [`SHARDS`], to be added to the supervisor `limits`, and its handle. Without `cluster`,
-/// the node enforces its limits alone.
+/// Creates the actor of one of the rate limiter's [`SHARDS`], to be added to the supervisor
+/// `limits`, and its handle. Without `cluster`, the node enforces its limits alone.
 pub fn child(
     limits: &SupervisorHandle,
     limiter: &Arc<Limiter>,
@@ -117,7 +127,8 @@ pub(super) enum ShardMessage {
         region: Arc<str>,
         message: LimitMessage,
     },
-    /// Asks for a rate limit key's account: the shared token bucket and per-node demand that the node owning the key tracks.
+    /// Asks for a rate limit key's account: the shared token bucket and per-node demand that the
+    /// node owning the key tracks.
     #[strum(serialize = "account")]
     ShowAccount {
         limit_key: LimitKey,
@@ -177,8 +188,8 @@ impl ShardHandles {
         }
     }
 
-    /// Returns a rate limit key's account (its shared token bucket and each node's demand), if this node keeps it. The outer `None` means
-    /// that the shard's actor did not answer.
+    /// Returns a rate limit key's account (its shared token bucket and each node's demand), if this
+    /// node keeps it. The outer `None` means that the shard's actor did not answer.
     pub async fn account_status(
         &self,
         limit_key: LimitKey,
@@ -195,7 +206,8 @@ impl ShardHandles {
     }
 }
 
-/// The actor of one rate limiter shard, which frees idle buckets and exchanges usage with other nodes.
+/// The actor of one rate limiter shard, which frees idle buckets and exchanges usage with other
+/// nodes.
 struct ShardActor {
     limiter: Arc<Limiter>,
     shard: usize,
@@ -207,7 +219,8 @@ struct ShardActor {
     cluster_sync: Option<ClusterSync>,
 }
 
-/// The state with which a rate limiter shard exchanges usage with other nodes. Only a node in a cluster has it.
+/// The state with which a rate limiter shard exchanges usage with other nodes. Only a node in a
+/// cluster has it.
 struct ClusterSync {
     cluster: Arc<dyn ClusterHandle>,
     shard_sync: ShardSync,

@@ -1,8 +1,10 @@
-//! Takes a request's tokens from the buckets of its rate limits and quotas, and refunds them if the request is refused after all.
+//! Takes a request's tokens from the buckets of its rate limits and quotas, and refunds them if the
+//! request is refused after all.
 //!
-//! A request under several limits takes tokens of all of them or of none. It first looks at all limits; if one would
-//! refuse, nothing changes. Otherwise it takes from one limit after the other. If another request empties a later limit
-//! in between, the tokens taken so far are given back and the request is refused.
+//! A request under several limits takes tokens of all of them or of none. It first looks at all
+//! limits; if one would refuse, nothing changes. Otherwise it takes from one limit after the other.
+//! If another request empties a later limit in between, the tokens taken so far are given back and
+//! the request is refused.
 
 use super::{
     LimitCheck, Limiter,
@@ -26,7 +28,8 @@ impl Limiter {
         }
     }
 
-    /// Takes tokens of all limits or of none, for a request that something else may still refuse. Cancelling the result returns them.
+    /// Takes tokens of all limits or of none, for a request that something else may still refuse.
+    /// Cancelling the result returns them.
     pub fn reserve<'a>(&'a self, checks: &[LimitCheck<'a>], now: Instant) -> TokenReservation<'a> {
         let (taken, decision) = self.take_all(checks, self.clock.ticks(now));
         TokenReservation {
@@ -71,7 +74,8 @@ impl Limiter {
         receipt.cell.count_admitted(check.cost);
         check.stripe().granted.fetch_add(1, Relaxed);
         if check.policy.is_quota() && !receipt.overflowed {
-            // If the key was reset since the take, these tokens count after the reset, although the bucket no longer has them.
+            // If the key was reset since the take, these tokens count after the reset, although the
+            // bucket no longer has them.
             receipt
                 .cell
                 .update_own_usage(receipt.time, |used| used.saturating_add(check.cost));
@@ -88,8 +92,8 @@ impl Limiter {
         }
     }
 
-    /// Takes a request's tokens from every limit that has enough. If a limit has too few and is not in shadow (dry-run) mode, it takes
-    /// nothing and counts the refusal.
+    /// Takes a request's tokens from every limit that has enough. If a limit has too few and is not
+    /// in shadow (dry-run) mode, it takes nothing and counts the refusal.
     fn take_all<'a>(
         &'a self,
         checks: &[LimitCheck<'a>],
@@ -111,7 +115,8 @@ impl Limiter {
             if let Some(cell) = self.table_of(check.policy).find(check.key) {
                 self.count_refused(check, cell);
                 if check.policy.is_leased() {
-                    // A lease by portion earns tokens with each request, also with one that was refused without a take.
+                    // A lease by portion earns tokens with each request, also with one that was
+                    // refused without a take.
                     cell.earn_portion(now, check.cost);
                     self.request_report(check, cell, Err(0), now);
                 }
@@ -120,8 +125,9 @@ impl Limiter {
         (taken, Decision::new(granted, verdicts))
     }
 
-    /// Takes a request's tokens from each limit whose verdict in `verdicts` is a grant. Returns false, with nothing taken, if another
-    /// request has emptied one of the token buckets in the meantime.
+    /// Takes a request's tokens from each limit whose verdict in `verdicts` is a grant. Returns
+    /// false, with nothing taken, if another request has emptied one of the token buckets in the
+    /// meantime.
     fn take_each<'a>(
         &'a self,
         checks: &[LimitCheck<'a>],
@@ -203,8 +209,8 @@ impl Limiter {
         })
     }
 
-    /// Returns one limit's verdict for a request without taking tokens. A key without a bucket of its own starts with the debt of its
-    /// shared overflow bucket, or with a full bucket.
+    /// Returns one limit's verdict for a request without taking tokens. A key without a bucket of
+    /// its own starts with the debt of its shared overflow bucket, or with a full bucket.
     pub(super) fn peek_one(&self, check: &LimitCheck<'_>, now: u64) -> LimitVerdict {
         let LimitCheck { policy, key, cost } = *check;
         let time = policy.bucket_time(now);
@@ -226,8 +232,8 @@ impl Limiter {
     }
 }
 
-/// Tokens taken for a request that something else may still refuse. Dropping it keeps them taken and counts them as
-/// admitted; [`cancel`](Self::cancel) gives them back.
+/// Tokens taken for a request that something else may still refuse. Dropping it keeps them taken
+/// and counts them as admitted; [`cancel`](Self::cancel) gives them back.
 pub struct TokenReservation<'a> {
     limiter: &'a Limiter,
     taken: PerLimit<(LimitCheck<'a>, Receipt<'a>)>,
@@ -258,7 +264,8 @@ impl Drop for TokenReservation<'_> {
 
 /// The result of taking tokens from one limit's bucket, with what is needed to give them back.
 pub(super) struct Receipt<'a> {
-    /// The bucket's state after the tokens were taken or, if they were refused, its debt: the clock ticks until it is full.
+    /// The bucket's state after the tokens were taken or, if they were refused, its debt: the clock
+    /// ticks until it is full.
     pub(super) outcome: Result<BucketState, u64>,
     pub(super) cell: &'a BucketCell,
     /// The time by the bucket's clock, which for a quota identifies the window.

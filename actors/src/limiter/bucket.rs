@@ -1,12 +1,13 @@
 //! The arithmetic of one token bucket: the generic cell rate algorithm (GCRA) of ITU-T I.371.
 //!
-//! A bucket is stored as one instant: when it will be full if nothing more is taken. Taking `cost` tokens moves that
-//! instant `cost` intervals into the future, and is granted if it then lies at most `burst` intervals ahead. The time
-//! from now to that instant is the bucket's *debt*; a full bucket has none.
+//! A bucket is stored as one instant: when it will be full if nothing more is taken. Taking `cost`
+//! tokens moves that instant `cost` intervals into the future, and is granted if it then lies at
+//! most `burst` intervals ahead. The time from now to that instant is the bucket's *debt*; a full
+//! bucket has none.
 //!
-//! Time is counted in ticks of four nanoseconds since the limiter's epoch. An interval is rounded up to whole ticks, so
-//! that rounding never grants more than the rate. It grants less by at most `rate × 4 ns`: 0.4 % at a million tokens a
-//! second, and 0.0004 % at a thousand.
+//! Time is counted in ticks of four nanoseconds since the limiter's epoch. An interval is rounded
+//! up to whole ticks, so that rounding never grants more than the rate. It grants less by at most
+//! `rate × 4 ns`: 0.4 % at a million tokens a second, and 0.0004 % at a thousand.
 
 use cluster::limits::{CARRIED_DEBT_MAX, RateTerms};
 use config::Rate;
@@ -15,14 +16,16 @@ use std::time::{Duration, Instant};
 const TICK_NANOS: u64 = 4;
 const GENERATION_BITS: u32 = 8;
 
-/// The last tick of the rate limiter's clock, nine years after its epoch. The clock stops there, and tokens whose refill would end later
-/// are refused.
+/// The last tick of the rate limiter's clock, nine years after its epoch. The clock stops there,
+/// and tokens whose refill would end later are refused.
 pub(crate) const LAST_TICK: u64 = (1 << (64 - GENERATION_BITS)) - 1;
 
-/// The largest debt of a token bucket (the time until it is full), in clock ticks of 4 ns: four and a half years.
+/// The largest debt of a token bucket (the time until it is full), in clock ticks of 4 ns: four and
+/// a half years.
 const DEBT_MAX: u64 = 1 << 55;
 
-/// The rate limiter's clock, which converts instants to ticks of 4 ns since the limiter's start time (its epoch).
+/// The rate limiter's clock, which converts instants to ticks of 4 ns since the limiter's start
+/// time (its epoch).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TickClock {
     epoch: Instant,
@@ -39,7 +42,8 @@ impl TickClock {
         self.epoch
     }
 
-    /// Converts an instant to ticks of 4 ns since the clock's start (its epoch). An earlier instant gives 0.
+    /// Converts an instant to ticks of 4 ns since the clock's start (its epoch). An earlier instant
+    /// gives 0.
     pub(crate) fn ticks(self, now: Instant) -> u64 {
         let since = now.saturating_duration_since(self.epoch);
         let whole = since.as_secs().saturating_mul(Self::TICKS_PER_SECOND);
@@ -58,10 +62,12 @@ pub(crate) fn ticks(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos() / u128::from(TICK_NANOS)).unwrap_or(u64::MAX)
 }
 
-/// The state of a token bucket in 64 bits: 56 for the clock tick at which it is full, and 8 for a generation number.
+/// The state of a token bucket in 64 bits: 56 for the clock tick at which it is full, and 8 for a
+/// generation number.
 ///
-/// The generation changes whenever tokens taken earlier stop counting: when tokens are taken after the bucket was full, and when the bucket
-/// goes to another key. So the generation alone tells whether tokens taken earlier can still be given back.
+/// The generation changes whenever tokens taken earlier stop counting: when tokens are taken after
+/// the bucket was full, and when the bucket goes to another key. So the generation alone tells
+/// whether tokens taken earlier can still be given back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct BucketState(pub(crate) u64);
 
@@ -82,13 +88,15 @@ impl BucketState {
         self.full_at().saturating_sub(now)
     }
 
-    /// Returns this bucket state with its generation incremented, so that tokens taken earlier can no longer be given back.
+    /// Returns this bucket state with its generation incremented, so that tokens taken earlier can
+    /// no longer be given back.
     pub(crate) fn next_generation(self) -> Self {
         Self::new(self.full_at(), self.generation().wrapping_add(1))
     }
 }
 
-/// A token bucket's refill rate and capacity (burst), expressed in ticks of the rate limiter's clock.
+/// A token bucket's refill rate and capacity (burst), expressed in ticks of the rate limiter's
+/// clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BucketRule {
     /// The clock ticks that it takes to refill one token; at least one.
@@ -100,8 +108,8 @@ pub(crate) struct BucketRule {
 }
 
 impl BucketRule {
-    /// Converts a rate and a burst to ticks. A burst that would take longer than `DEBT_MAX` to refill is reduced to what refills in that
-    /// time.
+    /// Converts a rate and a burst to ticks. A burst that would take longer than `DEBT_MAX` to
+    /// refill is reduced to what refills in that time.
     pub(crate) fn new(rate: Rate, burst: u64) -> Self {
         let ticks_per_token = rate
             .per
@@ -118,8 +126,8 @@ impl BucketRule {
         }
     }
 
-    /// Creates the rule for a quota of `count` tokens, in which each token costs one clock tick. The quota's clock stands still within a
-    /// time window, so nothing is refilled.
+    /// Creates the rule for a quota of `count` tokens, in which each token costs one clock tick.
+    /// The quota's clock stands still within a time window, so nothing is refilled.
     pub(crate) fn for_quota(count: u64) -> Self {
         Self {
             interval: 1,
@@ -128,7 +136,8 @@ impl BucketRule {
         }
     }
 
-    /// Returns the rate in tokens per second and the burst in tokens, the form in which nodes exchange them.
+    /// Returns the rate in tokens per second and the burst in tokens, the form in which nodes
+    /// exchange them.
     pub(crate) fn terms(self) -> RateTerms {
         RateTerms::new(
             TickClock::TICKS_PER_SECOND as f64 / self.interval as f64,
@@ -136,9 +145,10 @@ impl BucketRule {
         )
     }
 
-    /// Returns the debt (the clock ticks until it is full) of a token bucket with `left` tokens. `left` may be negative, down to one burst
-    /// or half a second of the rate, whichever is more. That bounds how long a key waits. With `carries_debt`, `left` may go down to minus
-    /// the tokens that are refilled in `CARRIED_DEBT_MAX`.
+    /// Returns the debt (the clock ticks until it is full) of a token bucket with `left` tokens.
+    /// `left` may be negative, down to one burst or half a second of the rate, whichever is more.
+    /// That bounds how long a key waits. With `carries_debt`, `left` may go down to minus the
+    /// tokens that are refilled in `CARRIED_DEBT_MAX`.
     pub(crate) fn debt_for(self, left: f64, carries_debt: bool) -> u64 {
         let RateTerms { rate, burst, .. } = self.terms();
         let left = left.max(if carries_debt {
@@ -150,7 +160,8 @@ impl BucketRule {
         ((burst - left).max(0.0) * self.interval as f64) as u64
     }
 
-    /// Returns the tokens in a token bucket that is `debt` clock ticks from being full; negative if it is overdrawn.
+    /// Returns the tokens in a token bucket that is `debt` clock ticks from being full; negative if
+    /// it is overdrawn.
     pub(crate) fn tokens_left(self, debt: u64) -> f64 {
         self.burst as f64 - debt as f64 / self.interval as f64
     }
@@ -160,7 +171,8 @@ impl BucketRule {
         cost <= self.burst && debt.saturating_add(cost * self.interval) <= self.tolerance
     }
 
-    /// Returns the bucket's state after taking `cost` tokens. If it has too few, the error is its debt: the ticks until it is full.
+    /// Returns the bucket's state after taking `cost` tokens. If it has too few, the error is its
+    /// debt: the ticks until it is full.
     pub(crate) fn take(self, state: BucketState, now: u64, cost: u64) -> Result<BucketState, u64> {
         let debt = state.debt(now);
         if !self.grants(debt, cost) {
@@ -179,8 +191,9 @@ impl BucketRule {
         }
     }
 
-    /// Returns the token bucket's state after a refund of `cost` tokens that were taken when its state had this `generation`. `None` if the
-    /// bucket has been full since, because the refund would then add tokens.
+    /// Returns the token bucket's state after a refund of `cost` tokens that were taken when its
+    /// state had this `generation`. `None` if the bucket has been full since, because the refund
+    /// would then add tokens.
     pub(crate) fn give_back(
         self,
         state: BucketState,
@@ -195,11 +208,12 @@ impl BucketRule {
         })
     }
 
-    /// Converts a token bucket's debt (the clock ticks until it is full) from the rule `before` to this rule, so that it stays equally
-    /// full.
+    /// Converts a token bucket's debt (the clock ticks until it is full) from the rule `before` to
+    /// this rule, so that it stays equally full.
     pub(crate) fn rescale_debt(self, debt: u64, before: Self) -> u64 {
         let debt = u128::from(debt) * u128::from(self.tolerance) / u128::from(before.tolerance);
-        // A debt beyond an empty bucket is cut to that, so that the key waits no longer than a refill takes.
+        // A debt beyond an empty bucket is cut to that, so that the key waits no longer than a
+        // refill takes.
         u64::try_from(debt).unwrap_or(u64::MAX).min(self.tolerance)
     }
 
@@ -208,8 +222,8 @@ impl BucketRule {
         self.tolerance.saturating_sub(debt) / self.interval
     }
 
-    /// Returns the clock ticks until a token bucket that is `debt` ticks from being full has `cost` tokens; `None` if it cannot hold as
-    /// many.
+    /// Returns the clock ticks until a token bucket that is `debt` ticks from being full has `cost`
+    /// tokens; `None` if it cannot hold as many.
     pub(crate) fn wait(self, debt: u64, cost: u64) -> Option<u64> {
         (cost <= self.burst).then(|| {
             debt.saturating_add(cost * self.interval)
@@ -227,8 +241,8 @@ mod tests {
         BucketRule::new(Rate { count, per }, burst)
     }
 
-    /// One token every 10 ticks and a burst of 3. Each take is `now cost`. Expected is the debt after each take, or `!`
-    /// and the debt for which it was refused.
+    /// One token every 10 ticks and a burst of 3. Each take is `now cost`. Expected is the debt
+    /// after each take, or `!` and the debt for which it was refused.
     fn check(takes: &str, expected: &str) {
         let rule = BucketRule {
             interval: 10,

@@ -1,7 +1,9 @@
-//! A cell: the token bucket and counters of one rate limit key in one cache line, which all threads read and write without a lock.
+//! A cell: the token bucket and counters of one rate limit key in one cache line, which all threads
+//! read and write without a lock.
 //!
-//! A cell is reused for one key after another. A request takes tokens from it in three steps. Once its bucket is full again, the table may
-//! reclaim the cell for another key, which also takes three steps and happens only under the lock of the shard:
+//! A cell is reused for one key after another. A request takes tokens from it in three steps. Once
+//! its bucket is full again, the table may reclaim the cell for another key, which also takes three
+//! steps and happens only under the lock of the shard:
 //!
 //! | a request for key K            | reclaiming the cell       |
 //! |--------------------------------|---------------------------|
@@ -10,22 +12,24 @@
 //! | 3. swap the bucket it loaded   | 3. swap it for the next generation; if that fails, put K back |
 //! |                                | 4. store the next key     |
 //!
-//! This is sufficient for the following reasons. A request that swaps successfully loaded a bucket that has not changed
-//! since. Three orders are possible:
+//! This is sufficient for the following reasons. A request that swaps successfully loaded a bucket
+//! that has not changed since. Three orders are possible:
 //!
-//! - The reclaiming swap came before the request's load. Then its step 2 did, too, and the request's step 2 finds no
-//!   key or another one. It does not swap.
-//! - The reclaiming swap comes between the request's load and swap. The generation differs, so the request's swap
-//!   fails.
-//! - The reclaiming swap comes after the request's swap. Either it fails, because the bucket is not the one that was
-//!   found full, or the bucket that was found full already contained the take.
+//! - The reclaiming swap came before the request's load. Then its step 2 did, too, and the
+//!   request's step 2 finds no key or another one. It does not swap.
+//! - The reclaiming swap comes between the request's load and swap. The generation differs, so the
+//!   request's swap fails.
+//! - The reclaiming swap comes after the request's swap. Either it fails, because the bucket is not
+//!   the one that was found full, or the bucket that was found full already contained the take.
 //!
-//! So no take is charged to another key's bucket, and no bucket with a debt is reclaimed. Between steps 2 and 4 no
-//! other thread swaps the bucket, so the cell may be filled with plain stores. `interleavings.rs` tests all orders.
+//! So no take is charged to another key's bucket, and no bucket with a debt is reclaimed. Between
+//! steps 2 and 4 no other thread swaps the bucket, so the cell may be filled with plain stores.
+//! `interleavings.rs` tests all orders.
 //!
-//! The generation has eight bits. A request could only be misled if it were suspended between steps 1 and 3 for exactly
-//! a multiple of 256 generations, with the same time in the bucket. The counters are updated after the swap: if a
-//! thread is suspended there until the cell has been reclaimed, it adds to the counters of the next key.
+//! The generation has eight bits. A request could only be misled if it were suspended between steps
+//! 1 and 3 for exactly a multiple of 256 generations, with the same time in the bucket. The
+//! counters are updated after the swap: if a thread is suspended there until the cell has been
+//! reclaimed, it adds to the counters of the next key.
 
 use super::{
     // Imported through `super`, so that `interleavings.rs` can replace it with loom's.
@@ -37,32 +41,39 @@ use super::{
 use cluster::limits::Lease;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 
-/// The token bucket and counters of one rate limit key. It has 64 bytes and is aligned, so that a decision touches one cache line.
+/// The token bucket and counters of one rate limit key. It has 64 bytes and is aligned, so that a
+/// decision touches one cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct BucketCell {
-    /// The [`KeyHash::hash`] of the rate limit key that this token bucket is assigned to; 0 while it is unassigned.
+    /// The [`KeyHash::hash`] of the rate limit key that this token bucket is assigned to; 0 while
+    /// it is unassigned.
     key: AtomicU64,
-    /// The [`BucketState`] of the local token bucket with the limit's full rate and burst, which applies regardless of the share that the
-    /// cluster grants to this node. Named after GCRA's theoretical arrival time.
+    /// The [`BucketState`] of the local token bucket with the limit's full rate and burst, which
+    /// applies regardless of the share that the cluster grants to this node. Named after GCRA's
+    /// theoretical arrival time.
     tat: AtomicU64,
-    /// The share of the rate limit that the node owning the key has granted to this node, as a [`PackedLease`]. For a quota, it holds the
-    /// tokens used by other nodes instead.
+    /// The share of the rate limit that the node owning the key has granted to this node, as a
+    /// [`PackedLease`]. For a quota, it holds the tokens used by other nodes instead.
     lease: AtomicU64,
-    /// The unspent tokens of this node's share (lease) of the rate limit, as a [`LeaseBalance`]. For a quota, it holds the
-    /// [`WindowStart`](cluster::limits::WindowStart) of the counts instead.
+    /// The unspent tokens of this node's share (lease) of the rate limit, as a [`LeaseBalance`].
+    /// For a quota, it holds the [`WindowStart`](cluster::limits::WindowStart) of the counts
+    /// instead.
     lease_balance: AtomicU64,
     /// The tokens granted since this bucket was assigned to its rate limit key. Only grows.
     admitted: AtomicU64,
-    /// The tokens refused since this bucket was assigned to its key, excluding requests that another limit refused. Only grows. For a
-    /// quota, it holds the usage of this node instead, with its window above the bits of [`OWN_USAGE`].
+    /// The tokens refused since this bucket was assigned to its key, excluding requests that
+    /// another limit refused. Only grows. For a quota, it holds the usage of this node instead,
+    /// with its window above the bits of [`OWN_USAGE`].
     refused: AtomicU64,
-    /// The state of usage reports to the node that owns the key. Bits 0 and 1: [`WATCHED`] and [`REPORT_DUE`]. Bits 2 to 31: the time at
-    /// which the tokens that may be admitted without a report are refilled; for a quota, the number of the window in which other nodes'
-    /// usage was last stored. Bits 32 to 63: the admitted tokens that the owner has confirmed.
+    /// The state of usage reports to the node that owns the key. Bits 0 and 1: [`WATCHED`] and
+    /// [`REPORT_DUE`]. Bits 2 to 31: the time at which the tokens that may be admitted without a
+    /// report are refilled; for a quota, the number of the window in which other nodes' usage was
+    /// last stored. Bits 32 to 63: the admitted tokens that the owner has confirmed.
     watch: AtomicU64,
-    /// The upper 32 bits hold the key's [`KeyHash::check`]. The lower 32 bits hold the node-local id of the key's limit or, while this
-    /// bucket is unassigned, the link to the next entry of the free list.
+    /// The upper 32 bits hold the key's [`KeyHash::check`]. The lower 32 bits hold the node-local
+    /// id of the key's limit or, while this bucket is unassigned, the link to the next entry of the
+    /// free list.
     misc: AtomicU64,
 }
 
@@ -76,16 +87,18 @@ const OWN_USAGE: u64 = (1 << 40) - 1;
 
 const UNREPORTED_SHIFT: u32 = 2;
 const UNREPORTED_TIME: u64 = (1 << 30) - 1;
-/// The unit of the timestamp that tracks how much a node has admitted without a usage report, in clock ticks as a power of two: 262 µs. The
-/// timestamp wraps around after three days.
+/// The unit of the timestamp that tracks how much a node has admitted without a usage report, in
+/// clock ticks as a power of two: 262 µs. The timestamp wraps around after three days.
 const UNREPORTED_UNIT: u32 = 16;
-/// How long every request for a rate limit key is reported after the node that owns the key has sent its bucket's fill level (a level
-/// hint): three seconds. The owner sends the next hint before that.
+/// How long every request for a rate limit key is reported after the node that owns the key has
+/// sent its bucket's fill level (a level hint): three seconds. The owner sends the next hint before
+/// that.
 const REPORT_ALL_TIME: u64 = (3 * TickClock::TICKS_PER_SECOND) >> UNREPORTED_UNIT;
 
 impl BucketCell {
-    /// Takes `cost` tokens from `key`'s bucket. Returns the bucket's new state or, if it has too few, the clock ticks until it is full.
-    /// `None` if this cell does not hold the key's bucket, or no longer does.
+    /// Takes `cost` tokens from `key`'s bucket. Returns the bucket's new state or, if it has too
+    /// few, the clock ticks until it is full. `None` if this cell does not hold the key's bucket,
+    /// or no longer does.
     #[inline]
     pub(crate) fn take(
         &self,
@@ -108,9 +121,10 @@ impl BucketCell {
         }
     }
 
-    /// Takes `cost` tokens like `take`, for a limit of which this node is granted a share (a lease). While a lease is in effect, its
-    /// unspent tokens have to cover the cost as well. If they do not, the returned debt (clock ticks until the bucket is full) is chosen so
-    /// that the caller's wait equals the time until they do.
+    /// Takes `cost` tokens like `take`, for a limit of which this node is granted a share (a
+    /// lease). While a lease is in effect, its unspent tokens have to cover the cost as well. If
+    /// they do not, the returned debt (clock ticks until the bucket is full) is chosen so that the
+    /// caller's wait equals the time until they do.
     #[inline]
     pub(crate) fn take_leased(
         &self,
@@ -154,8 +168,8 @@ impl BucketCell {
         }
     }
 
-    /// Adds `ticks` to the time that `key`'s token bucket needs to refill (its debt), up to `debt_max`, even if the bucket is empty. `None`
-    /// if this cell does not hold the key's bucket.
+    /// Adds `ticks` to the time that `key`'s token bucket needs to refill (its debt), up to
+    /// `debt_max`, even if the bucket is empty. `None` if this cell does not hold the key's bucket.
     pub(crate) fn charge(
         &self,
         key: KeyHash,
@@ -185,7 +199,8 @@ impl BucketCell {
         }
     }
 
-    /// Deducts `cost` tokens from the lease's balance if a lease is in effect, even if the balance becomes negative.
+    /// Deducts `cost` tokens from the lease's balance if a lease is in effect, even if the balance
+    /// becomes negative.
     pub(crate) fn charge_lease(&self, now: u64, cost: u64) {
         let packed = self.packed_lease();
         if packed.is_binding(now) {
@@ -201,8 +216,9 @@ impl BucketCell {
         }
     }
 
-    /// If this node's lease (its share of the rate limit) is a fraction of all requested tokens, credits it with that fraction of `asked`.
-    /// This is for a request that was refused before it tried to take any tokens.
+    /// If this node's lease (its share of the rate limit) is a fraction of all requested tokens,
+    /// credits it with that fraction of `asked`. This is for a request that was refused before it
+    /// tried to take any tokens.
     pub(crate) fn earn_portion(&self, now: u64, asked: u64) {
         let packed = self.packed_lease();
         if packed.is_binding(now) && packed.lease().portion > 0.0 {
@@ -240,8 +256,8 @@ impl BucketCell {
         }
     }
 
-    /// A dry run of `take_leased`. Returns the bucket's debt (the clock ticks until it is full), and whether `cost` tokens would be
-    /// granted.
+    /// A dry run of `take_leased`. Returns the bucket's debt (the clock ticks until it is full),
+    /// and whether `cost` tokens would be granted.
     pub(crate) fn peek_leased(
         &self,
         key: KeyHash,
@@ -266,8 +282,8 @@ impl BucketCell {
         ))
     }
 
-    /// Replaces the lease, this node's share of the rate limit. If a lease was in effect, its unspent tokens are kept; otherwise the
-    /// balance starts at `initial`, a fraction of a token.
+    /// Replaces the lease, this node's share of the rate limit. If a lease was in effect, its
+    /// unspent tokens are kept; otherwise the balance starts at `initial`, a fraction of a token.
     pub(crate) fn set_lease(&self, packed: PackedLease, initial: f32, now: u64) {
         let previous = self.packed_lease();
         let was_binding = previous.is_binding(now);
@@ -294,7 +310,8 @@ impl BucketCell {
         LeaseBalance(self.lease_balance.load(Relaxed))
     }
 
-    /// Sets flags that mark the rate limit key for usage reports. Returns true if any of them was not set before.
+    /// Sets flags that mark the rate limit key for usage reports. Returns true if any of them was
+    /// not set before.
     #[inline]
     pub(crate) fn set_flags(&self, flags: u64) -> bool {
         // Load first: the flags are nearly always set, and a load does not claim the cache line.
@@ -310,8 +327,8 @@ impl BucketCell {
         self.watch.load(Relaxed) & REPORT_DUE != 0
     }
 
-    /// Returns the count of admitted tokens that the node owning the rate limit key has acknowledged:
-    /// [`cluster::limits::UsageReport::confirmed`].
+    /// Returns the count of admitted tokens that the node owning the rate limit key has
+    /// acknowledged: [`cluster::limits::UsageReport::confirmed`].
     pub(crate) fn confirmed(&self) -> u32 {
         (self.watch.load(Relaxed) >> 32) as u32
     }
@@ -322,9 +339,9 @@ impl BucketCell {
         });
     }
 
-    /// Takes `cost` from the tokens that this node may admit without reporting to the key's owner; false if too few are left. They form a
-    /// second bucket with the same rule, in which each token costs `parts` times as much, so that `parts` nodes together stay within the
-    /// limit.
+    /// Takes `cost` from the tokens that this node may admit without reporting to the key's owner;
+    /// false if too few are left. They form a second bucket with the same rule, in which each token
+    /// costs `parts` times as much, so that `parts` nodes together stay within the limit.
     pub(crate) fn take_unreported(
         &self,
         rule: BucketRule,
@@ -353,8 +370,8 @@ impl BucketCell {
         taken.is_ok()
     }
 
-    /// Uses up the tokens that this node may admit without a report, so that every request for the key is reported to its owner for a
-    /// while.
+    /// Uses up the tokens that this node may admit without a report, so that every request for the
+    /// key is reported to its owner for a while.
     pub(crate) fn report_everything(&self, rule: BucketRule, now: u64) {
         let until =
             (now >> UNREPORTED_UNIT) + (rule.tolerance >> UNREPORTED_UNIT) + REPORT_ALL_TIME;
@@ -367,8 +384,8 @@ impl BucketCell {
         self.watch.fetch_and(!flags, Relaxed);
     }
 
-    /// Refunds `cost` tokens that were taken when the token bucket's state had this `generation`. Returns false if the bucket has been full
-    /// since, so that there is nothing to refund.
+    /// Refunds `cost` tokens that were taken when the token bucket's state had this `generation`.
+    /// Returns false if the bucket has been full since, so that there is nothing to refund.
     pub(crate) fn give_back(&self, rule: BucketRule, generation: u8, cost: u64) -> bool {
         loop {
             let state = self.bucket();
@@ -380,17 +397,20 @@ impl BucketCell {
         }
     }
 
-    /// Returns the clock ticks until `key`'s token bucket is full; `None` if this cell holds the bucket of another key.
+    /// Returns the clock ticks until `key`'s token bucket is full; `None` if this cell holds the
+    /// bucket of another key.
     pub(crate) fn debt(&self, key: KeyHash, now: u64) -> Option<u64> {
         let state = self.bucket();
         self.belongs_to(key).then(|| state.debt(now))
     }
 
-    /// Removes tokens if necessary, so that the token bucket is full no earlier than at the clock tick `floor`.
+    /// Removes tokens if necessary, so that the token bucket is full no earlier than at the clock
+    /// tick `floor`.
     pub(crate) fn raise_full_at(&self, floor: u64) {
         loop {
             let state = self.bucket();
-            // The next generation, because `floor` covers earlier takes: they must not be given back on top of it.
+            // The next generation, because `floor` covers earlier takes: they must not be given
+            // back on top of it.
             if state.full_at() >= floor
                 || self.swap(
                     state,
@@ -402,8 +422,9 @@ impl BucketCell {
         }
     }
 
-    /// Converts the token bucket from the rate and burst of `previous` to those of `rule`, and leaves it as full as it was. Does nothing
-    /// unless its key belongs to the limit with the node-local id `limit`.
+    /// Converts the token bucket from the rate and burst of `previous` to those of `rule`, and
+    /// leaves it as full as it was. Does nothing unless its key belongs to the limit with the
+    /// node-local id `limit`.
     pub(crate) fn rescale(&self, limit: u32, previous: BucketRule, rule: BucketRule, now: u64) {
         loop {
             let state = self.bucket();
@@ -415,7 +436,8 @@ impl BucketCell {
             {
                 return;
             }
-            // The next generation, because earlier takes were counted by the old rule and must not be given back.
+            // The next generation, because earlier takes were counted by the old rule and must not
+            // be given back.
             if self.swap(
                 state,
                 BucketState::new(
@@ -443,13 +465,15 @@ impl BucketCell {
         }
     }
 
-    /// For a quota: the tokens that this node has admitted in the window whose clock shows `time`. The bucket cannot tell, because it also
-    /// has the tokens of requests that may still be refused.
+    /// For a quota: the tokens that this node has admitted in the window whose clock shows `time`.
+    /// The bucket cannot tell, because it also has the tokens of requests that may still be
+    /// refused.
     pub(crate) fn own_usage(&self, time: u64) -> u64 {
         usage_in(self.refused.load(Relaxed), time)
     }
 
-    /// Atomically replaces that usage by the result of `next`, unless a later window has begun. Returns the usage before.
+    /// Atomically replaces that usage by the result of `next`, unless a later window has begun.
+    /// Returns the usage before.
     pub(crate) fn update_own_usage(&self, time: u64, next: impl Fn(u64) -> u64) -> u64 {
         let window = window_bits(time);
         let update = |packed: u64| {
@@ -460,13 +484,15 @@ impl BucketCell {
         usage_in(before, time)
     }
 
-    /// Returns the number of the quota window for which other nodes' usage was last stored in this cell; 0 for none.
+    /// Returns the number of the quota window for which other nodes' usage was last stored in this
+    /// cell; 0 for none.
     pub(crate) fn others_window(&self) -> u64 {
         self.watch.load(Relaxed) >> UNREPORTED_SHIFT & UNREPORTED_TIME
     }
 
-    /// Stores how much of a quota other nodes have used in a time window. It reuses the fields in which a rate limit's bucket holds this
-    /// node's share (lease), its unspent tokens, and what may be admitted without a report.
+    /// Stores how much of a quota other nodes have used in a time window. It reuses the fields in
+    /// which a rate limit's bucket holds this node's share (lease), its unspent tokens, and what
+    /// may be admitted without a report.
     pub(crate) fn set_used_by_others(&self, window: u64, window_start: u64, others: u64) {
         self.lease_balance.store(window_start, Release);
         self.lease.store(others, Relaxed);
@@ -475,7 +501,8 @@ impl BucketCell {
         });
     }
 
-    /// Returns the `window_start` that was stored with the usage of other nodes. Usage that is read afterwards is not from before it.
+    /// Returns the `window_start` that was stored with the usage of other nodes. Usage that is read
+    /// afterwards is not from before it.
     pub(crate) fn quota_window_start(&self) -> u64 {
         self.lease_balance.load(Acquire)
     }
@@ -533,7 +560,8 @@ impl BucketCell {
     }
 
     fn advance_generation(&self, state: BucketState) -> bool {
-        // The release half of the swap keeps `clear_key` before it. Step 2 of a request relies on that.
+        // The release half of the swap keeps `clear_key` before it. Step 2 of a request relies on
+        // that.
         self.swap(state, state.next_generation())
     }
 
@@ -541,7 +569,8 @@ impl BucketCell {
         self.key.store(hash, Release);
     }
 
-    /// Frees this cell of the bucket table if its token bucket is still in `state`, which was full. The caller must hold the shard's lock.
+    /// Frees this cell of the bucket table if its token bucket is still in `state`, which was full.
+    /// The caller must hold the shard's lock.
     pub(crate) fn vacate(&self, state: BucketState) -> bool {
         let hash = self.clear_key();
         let vacated = self.advance_generation(state);
@@ -551,8 +580,8 @@ impl BucketCell {
         vacated
     }
 
-    /// Assigns a vacant cell of the bucket table to `key`, with a token bucket that is full at `time`. The caller must hold the shard's
-    /// lock.
+    /// Assigns a vacant cell of the bucket table to `key`, with a token bucket that is full at
+    /// `time`. The caller must hold the shard's lock.
     pub(crate) fn assign(&self, key: KeyHash, limit: u32, time: u64) {
         for field in [
             &self.lease,
@@ -577,7 +606,8 @@ impl BucketCell {
         self.key.load(Acquire)
     }
 
-    /// Returns the rate limit key that this bucket is assigned to, and the node-local id of its limit.
+    /// Returns the rate limit key that this bucket is assigned to, and the node-local id of its
+    /// limit.
     pub(crate) fn key_and_limit(&self) -> Option<(KeyHash, u32)> {
         let hash = self.hash();
         let misc = self.misc.load(Relaxed);
@@ -590,7 +620,8 @@ impl BucketCell {
         ))
     }
 
-    /// Returns the link to the next unassigned token bucket in the shard's free list: its id plus one, or 0 at the end.
+    /// Returns the link to the next unassigned token bucket in the shard's free list: its id plus
+    /// one, or 0 at the end.
     pub(crate) fn next_free(&self) -> u32 {
         self.misc.load(Relaxed) as u32
     }
@@ -604,7 +635,8 @@ fn with_unreported_until(watch: u64, time: u64) -> u64 {
     watch & !(UNREPORTED_TIME << UNREPORTED_SHIFT) | (time & UNREPORTED_TIME) << UNREPORTED_SHIFT
 }
 
-/// Identifies a quota's window by the upper bits of its clock. Ticks have 56 bits, and the clocks of two windows are at least 2³³ apart.
+/// Identifies a quota's window by the upper bits of its clock. Ticks have 56 bits, and the clocks
+/// of two windows are at least 2³³ apart.
 fn window_bits(time: u64) -> u64 {
     time << LAST_TICK.leading_zeros() & !OWN_USAGE
 }

@@ -1,13 +1,14 @@
-//! Charges the actual cost of a request after it was admitted. The request can no longer be refused, so the bucket may become negative.
-//! Further requests for the key are then refused until the refill has covered the debt, or until the next window of a quota begins.
+//! Charges the actual cost of a request after it was admitted. The request can no longer be
+//! refused, so the bucket may become negative. Further requests for the key are then refused until
+//! the refill has covered the debt, or until the next window of a quota begins.
 
 use super::{LimitCheck, Limiter, bucket::ticks, key::KeyHash, table::AssignedCell};
 use cluster::limits::CARRIED_DEBT_MAX;
 use std::time::Instant;
 
 impl Limiter {
-    /// Charges `check.cost` more tokens for an admitted request, and has that reported to other nodes. It does not count as another
-    /// request.
+    /// Charges `check.cost` more tokens for an admitted request, and has that reported to other
+    /// nodes. It does not count as another request.
     pub fn charge(&self, check: &LimitCheck<'_>, now: Instant) {
         let LimitCheck { policy, key, cost } = *check;
         let now = self.clock.ticks(now);

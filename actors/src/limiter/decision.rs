@@ -1,4 +1,5 @@
-//! The limiter's result for a request: granted or refused, and what the caller may be told about each limit.
+//! The limiter's result for a request: granted or refused, and what the caller may be told about
+//! each limit.
 
 use super::{
     bucket::{BucketRule, duration, ticks},
@@ -7,7 +8,8 @@ use super::{
 use smallvec::SmallVec;
 use std::{cmp::Reverse, time::Duration};
 
-/// A list with one entry for each limit of a request. Few requests have more than four limits, so it rarely allocates.
+/// A list with one entry for each limit of a request. Few requests have more than four limits, so
+/// it rarely allocates.
 pub(crate) type PerLimit<T> = SmallVec<[T; 4]>;
 
 /// The result for one request over all its limits.
@@ -46,8 +48,8 @@ impl Decision {
         }
     }
 
-    /// Combines the results of limits that were checked separately for one request. The caller has to make sure that either all limits were
-    /// charged or none.
+    /// Combines the results of limits that were checked separately for one request. The caller has
+    /// to make sure that either all limits were charged or none.
     pub fn from_verdicts(parts: impl Iterator<Item = LimitVerdict>) -> Self {
         let verdicts: PerLimit<_> = parts.collect();
         let granted = verdicts.iter().all(LimitVerdict::can_pass);
@@ -57,7 +59,8 @@ impl Decision {
         }
     }
 
-    /// Whether all limits admitted the request, ignoring those in shadow (dry-run) mode. If not, no tokens were taken from any limit.
+    /// Whether all limits admitted the request, ignoring those in shadow (dry-run) mode. If not, no
+    /// tokens were taken from any limit.
     pub fn is_granted(&self) -> bool {
         self.is_granted
     }
@@ -67,9 +70,9 @@ impl Decision {
         self.verdicts.iter()
     }
 
-    /// Index of the limit to report to the caller: of those that refused, the one with the longest wait; otherwise the
-    /// one with the fewest tokens left, and among equals the one that takes longest to be full. `None` if all limits
-    /// are in shadow mode.
+    /// Index of the limit to report to the caller: of those that refused, the one with the longest
+    /// wait; otherwise the one with the fewest tokens left, and among equals the one that takes
+    /// longest to be full. `None` if all limits are in shadow mode.
     pub fn tightest(&self) -> Option<usize> {
         // Most routes have one limit, and comparing costs divisions.
         if let [only] = self.verdicts.as_slice() {
@@ -85,8 +88,8 @@ impl Decision {
             .map(|(index, _)| index)
     }
 
-    /// How long until every limit that refused would grant. Zero if none refused, `None` if one can never grant the
-    /// cost.
+    /// How long until every limit that refused would grant. Zero if none refused, `None` if one can
+    /// never grant the cost.
     pub fn retry_after(&self) -> Option<Duration> {
         self.verdicts
             .iter()
@@ -147,7 +150,8 @@ impl LimitVerdict {
         self.is_shadow
     }
 
-    /// Whether the rate limit key shared an overflow bucket with other keys, because the bucket table had no room for it.
+    /// Whether the rate limit key shared an overflow bucket with other keys, because the bucket
+    /// table had no room for it.
     pub fn is_overflowed(&self) -> bool {
         self.overflowed
     }
@@ -184,8 +188,8 @@ impl LimitVerdict {
         })
     }
 
-    /// Time until the cost would be granted if nothing else is taken; zero if it was granted. `None` if the cost
-    /// exceeds the burst.
+    /// Time until the cost would be granted if nothing else is taken; zero if it was granted.
+    /// `None` if the cost exceeds the burst.
     pub fn retry_after(&self) -> Option<Duration> {
         if self.is_granted {
             return Some(Duration::ZERO);

@@ -1,8 +1,9 @@
-//! Tests a cell under every order in which threads can access it, and with every value that the memory model allows
-//! them to read.
+//! Tests a cell under every order in which threads can access it, and with every value that the
+//! memory model allows them to read.
 //!
-//! The tests compile the source of the cell with the atomics of loom. Loom runs all executions that the C11 memory
-//! model allows with at most `PREEMPTIONS_MAX` preemptions, not only those that happen on this processor.
+//! The tests compile the source of the cell with the atomics of loom. Loom runs all executions that
+//! the C11 memory model allows with at most `PREEMPTIONS_MAX` preemptions, not only those that
+//! happen on this processor.
 
 use super::{bucket, key, lease};
 use crate::inputs::input_size;
@@ -37,8 +38,8 @@ const RULE: BucketRule = BucketRule {
 const OLD: KeyHash = KeyHash { hash: 11, check: 1 };
 const NEW: KeyHash = KeyHash { hash: 22, check: 2 };
 
-/// The most thread preemptions in one model-checked execution. Two find nearly all errors (Musuvathi and Qadeer, Iterative Context
-/// Bounding, 2007) and take seconds instead of hours.
+/// The most thread preemptions in one model-checked execution. Two find nearly all errors
+/// (Musuvathi and Qadeer, Iterative Context Bounding, 2007) and take seconds instead of hours.
 const PREEMPTIONS_MAX: usize = 2;
 
 fn explore(execution: impl Fn() + Send + Sync + 'static) {
@@ -59,8 +60,9 @@ fn take(cell: &Arc<BucketCell>, key: KeyHash, now: u64) -> thread::JoinHandle<u6
     thread::spawn(move || u64::from(matches!(cell.take(key, RULE, now, 1), Some(Ok(_)))))
 }
 
-/// Model-checks two requests, each with a key and a time of its own, against a thread that reassigns their token bucket to another key.
-/// Returns in how many executions the bucket was reassigned, and in how many it was not.
+/// Model-checks two requests, each with a key and a time of its own, against a thread that
+/// reassigns their token bucket to another key. Returns in how many executions the bucket was
+/// reassigned, and in how many it was not.
 fn race_with_reclaiming(time: u64, requests: [(KeyHash, u64); 2]) -> (usize, usize) {
     const NOW: u64 = 100;
     let ends = Shared::new([AtomicUsize::new(0), AtomicUsize::new(0)]);

@@ -1,22 +1,26 @@
 //! Identifies a bucket: a keyed hash over the limit's name and the values of the limit's key.
 //!
-//! The hash is SipHash-1-3 with 128 bits and a secret seed, so callers cannot choose values that fall into one shard or
-//! share a bucket. 64 bits find the cell and 32 more verify it: two keys share a bucket by accident with a probability
-//! of 2⁻⁹⁶ per pair.
+//! The hash is SipHash-1-3 with 128 bits and a secret seed, so callers cannot choose values that
+//! fall into one shard or share a bucket. 64 bits find the cell and 32 more verify it: two keys
+//! share a bucket by accident with a probability of 2⁻⁹⁶ per pair.
 
 use cluster::limits::LimitKey;
 use siphasher::sip128::{Hasher128, SipHasher13};
 use std::{fmt, hash::Hasher};
 
-/// The marker that is hashed in place of a length when the request lacks one of the values of a rate limit key.
+/// The marker that is hashed in place of a length when the request lacks one of the values of a
+/// rate limit key.
 const ABSENT: u8 = 0xfe;
-/// The marker that is hashed after the eight-byte length of a long value in a rate limit key. Shorter values have a one-byte length.
+/// The marker that is hashed after the eight-byte length of a long value in a rate limit key.
+/// Shorter values have a one-byte length.
 const LONG: u8 = 0xff;
 
-/// The keyed hash of a limit's name and a rate limit key, under which the key's token bucket is found.
+/// The keyed hash of a limit's name and a rate limit key, under which the key's token bucket is
+/// found.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct KeyHash {
-    /// The bits that locate the key's token bucket in the table. Never 0, because 0 marks a bucket as unassigned.
+    /// The bits that locate the key's token bucket in the table. Never 0, because 0 marks a bucket
+    /// as unassigned.
     pub(crate) hash: u64,
     pub(crate) check: u32,
 }
@@ -27,7 +31,8 @@ impl KeyHash {
         self.hash
     }
 
-    /// Returns the hash bits that locate the key's token bucket, and the bits that guard against collisions.
+    /// Returns the hash bits that locate the key's token bucket, and the bits that guard against
+    /// collisions.
     pub fn parts(self) -> (u64, u32) {
         (self.hash, self.check)
     }
@@ -48,13 +53,15 @@ impl KeyHash {
         }
     }
 
-    /// The placeholder key of all overflow buckets, which rate limit keys share when the bucket table is full. It is in no table.
+    /// The placeholder key of all overflow buckets, which rate limit keys share when the bucket
+    /// table is full. It is in no table.
     pub(crate) const OVERFLOW: Self = Self {
         hash: u64::MAX,
         check: 0,
     };
 
-    /// The uppermost `bits` of the hash. They select the shard on this node and the owner in a cluster.
+    /// The uppermost `bits` of the hash. They select the shard on this node and the owner in a
+    /// cluster.
     pub(crate) fn upper_bits(self, bits: u32) -> usize {
         (self.hash >> (64 - bits)) as usize
     }
@@ -65,8 +72,8 @@ impl KeyHash {
 pub struct KeyHasher(SipHasher13);
 
 impl KeyHasher {
-    /// Creates a hasher that is seeded with `name`: that of the limit, or of the service that balances by a hash. The name is first hashed
-    /// to eight bytes.
+    /// Creates a hasher that is seeded with `name`: that of the limit, or of the service that
+    /// balances by a hash. The name is first hashed to eight bytes.
     pub fn new(seed: &[u8; 16], name: &str) -> Self {
         let empty = SipHasher13::new_with_key(seed);
         let mut hasher = empty;
@@ -74,9 +81,9 @@ impl KeyHasher {
         Self(hasher)
     }
 
-    /// Adds one value. Lengths are hashed too, so that `ab`, `c` and `a`, `bc` are different keys. The length follows
-    /// the value: this is as unambiguous as before it, and faster, because the first value then starts at a word
-    /// boundary.
+    /// Adds one value. Lengths are hashed too, so that `ab`, `c` and `a`, `bc` are different keys.
+    /// The length follows the value: this is as unambiguous as before it, and faster, because the
+    /// first value then starts at a word boundary.
     #[inline]
     pub fn value(&mut self, value: &[u8]) -> &mut Self {
         self.0.write(value);
@@ -90,7 +97,8 @@ impl KeyHasher {
         self
     }
 
-    /// Hashes a marker for a value that the request lacks, such as a missing header. The hash differs from that of an empty value.
+    /// Hashes a marker for a value that the request lacks, such as a missing header. The hash
+    /// differs from that of an empty value.
     pub fn absent(&mut self) -> &mut Self {
         self.0.write(&[ABSENT]);
         self
@@ -152,8 +160,8 @@ mod tests {
         assert_eq!(distinct.len(), keys.len());
     }
 
-    /// The numbers come from another implementation of SipHash-1-3-128, over the hashed name and each value followed by
-    /// its length.
+    /// The numbers come from another implementation of SipHash-1-3-128, over the hashed name and
+    /// each value followed by its length.
     #[test]
     fn every_node_with_the_seed_makes_the_same_key() {
         let expected = KeyHash {

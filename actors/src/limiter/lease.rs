@@ -1,22 +1,26 @@
-//! Leases and their unspent tokens. A lease is this node's share of a cluster-wide rate limit, granted by the node that owns the key.
+//! Leases and their unspent tokens. A lease is this node's share of a cluster-wide rate limit,
+//! granted by the node that owns the key.
 //!
-//! A lease earns tokens either at a fixed rate or as a fraction of the tokens requested. Earned tokens that are not spent yet are
-//! its *balance*. The balance is small: the lease sets the rate, and the balance only absorbs requests that arrive together.
+//! A lease earns tokens either at a fixed rate or as a fraction of the tokens requested. Earned
+//! tokens that are not spent yet are its *balance*. The balance is small: the lease sets the rate,
+//! and the balance only absorbs requests that arrive together.
 
 use super::bucket::TickClock;
 use cluster::limits::{LEASE_BURST_MIN, LEASE_BURST_SECONDS, Lease};
 
-/// A lease (this node's share of a rate limit) in 64 bits. From the top: its rate (`f32`), the fraction of requested tokens that it admits
-/// (the upper half of an `f32`), a bit that says that there is a lease, and the time at which it takes effect.
+/// A lease (this node's share of a rate limit) in 64 bits. From the top: its rate (`f32`), the
+/// fraction of requested tokens that it admits (the upper half of an `f32`), a bit that says that
+/// there is a lease, and the time at which it takes effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PackedLease(pub(crate) u64);
 
-/// The unit of a rate limit lease's start time in a [`PackedLease`], in clock ticks as a power of two: 17 ms. The time wraps around after
-/// nine minutes.
+/// The unit of a rate limit lease's start time in a [`PackedLease`], in clock ticks as a power of
+/// two: 17 ms. The time wraps around after nine minutes.
 const LEASE_TIME_UNIT: u32 = 22;
-/// The furthest in the future that a lease (a node's share of a rate limit) can start: 64 units, about a second. A start that seems to be
-/// further ahead has passed, and the lease is in effect. Because the time wraps around, the lease is wrongly ignored for about one second
-/// every nine minutes.
+/// The furthest in the future that a lease (a node's share of a rate limit) can start: 64 units,
+/// about a second. A start that seems to be further ahead has passed, and the lease is in effect.
+/// Because the time wraps around, the lease is wrongly ignored for about one second every nine
+/// minutes.
 const LEASE_AHEAD_MAX: u64 = 64;
 const LEASE_TIME: u64 = (1 << 15) - 1;
 const LEASE_SET: u64 = 1 << 15;
@@ -24,7 +28,8 @@ const LEASE_SET: u64 = 1 << 15;
 impl PackedLease {
     pub(crate) const NONE: Self = Self(0);
 
-    /// Packs a lease (this node's share of a rate limit) that takes effect at the clock tick `from`.
+    /// Packs a lease (this node's share of a rate limit) that takes effect at the clock tick
+    /// `from`.
     pub(crate) fn new(lease: Lease, from: u64) -> Self {
         let rate = u64::from(lease.rate.max(0.0).to_bits());
         let portion = u64::from(lease.portion.clamp(0.0, 1.0).to_bits() >> 16);
@@ -46,18 +51,19 @@ impl PackedLease {
     }
 }
 
-/// The unspent tokens of a lease (this node's share of a rate limit). The upper bits hold them in signed units of 1/65536 token, and the
-/// lower bits hold the time up to which they were accrued.
+/// The unspent tokens of a lease (this node's share of a rate limit). The upper bits hold them in
+/// signed units of 1/65536 token, and the lower bits hold the time up to which they were accrued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeaseBalance(pub(crate) u64);
 
-/// The unit of the last refill time in a [`LeaseBalance`], in clock ticks as a power of two: 66 µs. The time wraps around after 18 minutes.
+/// The unit of the last refill time in a [`LeaseBalance`], in clock ticks as a power of two: 66 µs.
+/// The time wraps around after 18 minutes.
 const BALANCE_TIME_UNIT: u32 = 14;
 const BALANCE_TIME_BITS: u32 = 24;
 const BALANCE_TIME: u64 = (1 << BALANCE_TIME_BITS) - 1;
 const TOKEN: f32 = 65_536.0;
-/// The smallest refill that is credited to a rate limit lease, in 1/65536 tokens. Smaller ones are deferred, because each credit loses a
-/// little by rounding.
+/// The smallest refill that is credited to a rate limit lease, in 1/65536 tokens. Smaller ones are
+/// deferred, because each credit loses a little by rounding.
 const GAIN_MIN: i64 = 256;
 const UNITS_PER_SECOND: f32 = TickClock::TICKS_PER_SECOND as f32 / (1 << BALANCE_TIME_UNIT) as f32;
 
@@ -79,8 +85,9 @@ impl LeaseBalance {
         self.parts() as f32 / TOKEN
     }
 
-    /// Returns this balance plus the tokens that the lease (this node's share of a rate limit) has accrued: by its rate since the last call
-    /// or, if it grants a fraction of all requested tokens, that fraction of `asked`.
+    /// Returns this balance plus the tokens that the lease (this node's share of a rate limit) has
+    /// accrued: by its rate since the last call or, if it grants a fraction of all requested
+    /// tokens, that fraction of `asked`.
     pub(crate) fn accrued(self, lease: Lease, now: u64, asked: u64) -> Self {
         let time = now >> BALANCE_TIME_UNIT;
         let passed = time.wrapping_sub(self.0) & BALANCE_TIME;
@@ -107,8 +114,8 @@ impl LeaseBalance {
         Self::from_parts(parts.min(balance_max.max(self.parts())), since)
     }
 
-    /// Whether the unspent tokens of a rate limit lease cover `cost`. A cost above the maximum balance is granted by a full balance, which
-    /// then becomes negative.
+    /// Whether the unspent tokens of a rate limit lease cover `cost`. A cost above the maximum
+    /// balance is granted by a full balance, which then becomes negative.
     #[inline]
     pub(crate) fn can_afford(self, lease: Lease, cost: u64) -> bool {
         self.parts() as f32 >= (cost as f32).min(balance_max(lease)) * TOKEN * (1.0 - 1e-6)
@@ -152,7 +159,8 @@ mod tests {
 
     const SECOND: u64 = TickClock::TICKS_PER_SECOND;
 
-    /// How many of `asked` requests for `cost` tokens each are granted, evenly spread over `seconds`.
+    /// How many of `asked` requests for `cost` tokens each are granted, evenly spread over
+    /// `seconds`.
     fn granted(lease: Lease, cost: u64, asked: u64, seconds: u64) -> u64 {
         let mut balance = LeaseBalance::new(0.0, 0);
         let grants = |request: u64| {

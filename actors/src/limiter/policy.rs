@@ -19,31 +19,34 @@ use std::{
     time::Duration,
 };
 
-/// The base-2 logarithm of a limit's number of overflow buckets, which keys share when the bucket table is full. They take 64 KiB and are
-/// allocated when a key first needs one.
+/// The base-2 logarithm of a limit's number of overflow buckets, which keys share when the bucket
+/// table is full. They take 64 KiB and are allocated when a key first needs one.
 pub(crate) const OVERFLOW_BITS: u32 = 10;
 
-/// The base-2 logarithm of the number of cache lines (eight) over which a limit's counters are split by key, so that threads rarely write
-/// to the same one.
+/// The base-2 logarithm of the number of cache lines (eight) over which a limit's counters are
+/// split by key, so that threads rarely write to the same one.
 const STRIPE_BITS: u32 = 3;
 
-/// One limit in one revision of the configuration. All revisions of a limit share buckets and counters, which belong to
-/// its name.
+/// One limit in one revision of the configuration. All revisions of a limit share buckets and
+/// counters, which belong to its name.
 #[derive(Debug)]
 pub struct LimitPolicy {
     name: LimitName,
     rule: BucketRule,
     mode: LimitMode,
-    /// Whether the rate limit is enforced across the cluster by leases: each node reports its usage and is granted a share of the limit.
+    /// Whether the rate limit is enforced across the cluster by leases: each node reports its usage
+    /// and is granted a share of the limit.
     is_leased: bool,
     /// Whether the limit is a quota, which is refilled all at once when a window begins.
     is_quota: bool,
-    /// Whether the limit applies to all nodes together, either as a rate of which each node leases a share, or as a quota.
+    /// Whether the limit applies to all nodes together, either as a rate of which each node leases
+    /// a share, or as a quota.
     is_cluster_wide: bool,
     is_exact: bool,
     /// How long an empty bucket takes to be full.
     refill: Duration,
-    /// Whether a store (Redis) decides. This node then decides only while the store does not answer.
+    /// Whether a store (Redis) decides. This node then decides only while the store does not
+    /// answer.
     is_store_backed: bool,
     /// Set if every request is decided by the cluster member that owns its rate limit key.
     strict: Option<StrictMode>,
@@ -97,7 +100,8 @@ impl LimitPolicy {
         &self.name
     }
 
-    /// Whether the cluster's seed for hashing rate limit keys is still the one that this policy was created with.
+    /// Whether the cluster's seed for hashing rate limit keys is still the one that this policy was
+    /// created with.
     pub fn has_current_seed(&self) -> bool {
         self.state.prefix_version.load(Relaxed) == self.prefix_version
     }
@@ -127,7 +131,8 @@ impl LimitPolicy {
         self.mode == LimitMode::Shadow
     }
 
-    /// Whether the rate limit is enforced across the cluster by leases: each node reports its usage and is granted a share of the limit.
+    /// Whether the rate limit is enforced across the cluster by leases: each node reports its usage
+    /// and is granted a share of the limit.
     pub(crate) fn is_leased(&self) -> bool {
         self.is_leased
     }
@@ -144,8 +149,8 @@ impl LimitPolicy {
         self.is_quota
     }
 
-    /// Returns the current time for this limit's token buckets. A quota's clock stands still within its window, so that nothing is
-    /// refilled.
+    /// Returns the current time for this limit's token buckets. A quota's clock stands still within
+    /// its window, so that nothing is refilled.
     #[inline]
     pub(crate) fn bucket_time(&self, now: u64) -> u64 {
         if self.is_quota {
@@ -161,9 +166,10 @@ impl LimitPolicy {
             .then(|| self.state.current_window.load().ticks_left(now))
     }
 
-    /// Marks the limit as one whose requests are [charged](super::Limiter::charge) more tokens after they were admitted, so that its token
-    /// buckets stay overdrawn until they have refilled. This holds for all routes and later configurations of the limit, whose keys may
-    /// still be overdrawn.
+    /// Marks the limit as one whose requests are [charged](super::Limiter::charge) more tokens
+    /// after they were admitted, so that its token buckets stay overdrawn until they have refilled.
+    /// This holds for all routes and later configurations of the limit, whose keys may still be
+    /// overdrawn.
     pub fn carry_debt(&self) {
         self.state.carries_debt.store(true, Relaxed);
     }
@@ -180,7 +186,8 @@ impl LimitPolicy {
         self.strict
     }
 
-    /// Whether a request under this limit waits for the decision of a store (Redis) or another node.
+    /// Whether a request under this limit waits for the decision of a store (Redis) or another
+    /// node.
     pub fn is_decided_remotely(&self) -> bool {
         self.is_store_backed || self.strict.is_some()
     }
@@ -190,8 +197,8 @@ impl LimitPolicy {
         self.partitioned
     }
 
-    /// Counts a request as granted or refused in the limit's counters, when no tokens were taken on this node: for example, when another
-    /// node or a concurrency limit has decided it.
+    /// Counts a request as granted or refused in the limit's counters, when no tokens were taken on
+    /// this node: for example, when another node or a concurrency limit has decided it.
     pub fn count_decision(&self, key: KeyHash, granted: bool) {
         let stripe = self.state.stripe(key);
         let counter = match (granted, self.is_shadow()) {
@@ -207,7 +214,8 @@ impl LimitPolicy {
         duration(self.rule.interval)
     }
 
-    /// Returns how many requests the limit has granted and refused since it was first configured, across configuration reloads.
+    /// Returns how many requests the limit has granted and refused since it was first configured,
+    /// across configuration reloads.
     pub fn counts(&self) -> LimitCounts {
         self.state.counts()
     }
@@ -221,15 +229,18 @@ impl LimitPolicy {
     }
 }
 
-/// Decisions of one limit. If several limits apply to a request, a refusal counts only for the limits that refused.
+/// Decisions of one limit. If several limits apply to a request, a refusal counts only for the
+/// limits that refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LimitCounts {
     /// Admitted requests that this limit granted.
     pub granted: u64,
     pub refused: u64,
-    /// Requests that this limit would have refused, but let pass because it is in shadow (dry-run) mode.
+    /// Requests that this limit would have refused, but let pass because it is in shadow (dry-run)
+    /// mode.
     pub shadow_refused: u64,
-    /// How often tokens were taken from a shared overflow bucket, because the rate limit key had no bucket of its own.
+    /// How often tokens were taken from a shared overflow bucket, because the rate limit key had no
+    /// bucket of its own.
     pub overflowed: u64,
     /// Tokens given back because another limit of the same request ran out in between.
     pub returned: u64,
@@ -239,16 +250,19 @@ pub struct LimitCounts {
 #[derive(Debug)]
 pub(crate) struct LimitState {
     number: u32,
-    /// The initial hasher state for this limit's keys, with which all nodes of the cluster get the same hashes.
+    /// The initial hasher state for this limit's keys, with which all nodes of the cluster get the
+    /// same hashes.
     shared_prefix: ArcSwap<KeyHasher>,
     /// Incremented each time `shared_prefix` is replaced.
     prefix_version: AtomicU32,
     stripes: [CounterStripe; 1 << STRIPE_BITS],
     overflow_cells: OnceLock<Box<[BucketCell]>>,
     pub(crate) current_window: CurrentWindow,
-    /// Whether any route charges this limit after admitting requests, or could have. The registry reads the flag, too.
+    /// Whether any route charges this limit after admitting requests, or could have. The registry
+    /// reads the flag, too.
     pub(crate) carries_debt: Arc<AtomicBool>,
-    /// The decision counts taken over from an earlier state of this limit, for example from before its quota window was reconfigured.
+    /// The decision counts taken over from an earlier state of this limit, for example from before
+    /// its quota window was reconfigured.
     before: LimitCounts,
 }
 
@@ -276,7 +290,8 @@ impl LimitState {
         }
     }
 
-    /// Returns the node-local id by which token buckets refer to this limit. Other nodes do not know it.
+    /// Returns the node-local id by which token buckets refer to this limit. Other nodes do not
+    /// know it.
     pub(crate) fn number(&self) -> u32 {
         self.number
     }
@@ -294,8 +309,8 @@ impl LimitState {
         &self.stripes[key.upper_bits(STRIPE_BITS)]
     }
 
-    /// Returns the overflow bucket that `key` shares with other keys when the bucket table is full, if the limit has allocated such
-    /// buckets.
+    /// Returns the overflow bucket that `key` shares with other keys when the bucket table is full,
+    /// if the limit has allocated such buckets.
     pub(crate) fn existing_overflow_cell(&self, key: KeyHash) -> Option<&BucketCell> {
         self.overflow_cells
             .get()
@@ -315,7 +330,8 @@ impl LimitState {
         &cells[key.upper_bits(OVERFLOW_BITS)]
     }
 
-    /// Returns the limit's overflow buckets, which keys share when the bucket table is full; empty if they are not allocated.
+    /// Returns the limit's overflow buckets, which keys share when the bucket table is full; empty
+    /// if they are not allocated.
     pub(crate) fn overflow_cells(&self) -> &[BucketCell] {
         self.overflow_cells.get().map_or(&[], |cells| cells)
     }

@@ -1,12 +1,15 @@
-//! Quotas: buckets that are refilled all at once, when the next minute, hour, day, week or month begins.
+//! Quotas: buckets that are refilled all at once, when the next minute, hour, day, week or month
+//! begins.
 //!
-//! Quotas use the same token bucket cells as rate limits, but with a frozen clock, so that nothing is refilled. Throughout a window the
-//! clock shows one tick, later than the window's end, and each token used adds one tick to the bucket's debt (the time until it is full).
-//! When the next window begins, the clock jumps past all debts. No cell is reclaimed until then. The field that holds this node's share
-//! (lease) for a rate limit holds the usage of other nodes for a quota.
+//! Quotas use the same token bucket cells as rate limits, but with a frozen clock, so that nothing
+//! is refilled. Throughout a window the clock shows one tick, later than the window's end, and each
+//! token used adds one tick to the bucket's debt (the time until it is full). When the next window
+//! begins, the clock jumps past all debts. No cell is reclaimed until then. The field that holds
+//! this node's share (lease) for a rate limit holds the usage of other nodes for a quota.
 //!
-//! The buckets of quotas are in a separate table, because they are kept for up to a month. A caller that floods a quota with new keys must
-//! not use up the buckets of rate limits, which can be reused after seconds.
+//! The buckets of quotas are in a separate table, because they are kept for up to a month. A caller
+//! that floods a quota with new keys must not use up the buckets of rate limits, which can be
+//! reused after seconds.
 
 use super::{
     KeyHash, KeyUsage, LimitCheck, Limiter, SHARDS,
@@ -32,15 +35,18 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// The least number of ticks by which a quota's clock jumps when a window of a day or more ends, which refills its token buckets. A token
-/// costs one tick, and no key can use this many tokens in one window.
+/// The least number of ticks by which a quota's clock jumps when a window of a day or more ends,
+/// which refills its token buckets. A token costs one tick, and no key can use this many tokens in
+/// one window.
 const WINDOW_DISTANCE: u64 = 1 << 40;
 
-/// The largest backward step of the wall clock that does not reopen a quota's previous window; at most the window's length applies. The
-/// clock that a window's buckets see is ahead of the window's end by as much.
+/// The largest backward step of the wall clock that does not reopen a quota's previous window; at
+/// most the window's length applies. The clock that a window's buckets see is ahead of the window's
+/// end by as much.
 const CORRECTION_MAX: Duration = Duration::from_secs(3_600);
 
-/// The longest wait before the next check whether a new quota window has begun. It also applies if there is no quota.
+/// The longest wait before the next check whether a new quota window has begun. It also applies if
+/// there is no quota.
 const RECHECK_AFTER: Duration = Duration::from_secs(3_600);
 
 /// The time window, such as a calendar hour or day, in which a quota is currently counted.
@@ -49,7 +55,8 @@ pub(crate) struct CurrentWindow(ArcSwap<WindowClock>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct WindowClock {
-    /// The constant clock tick that a quota's token buckets see during this window, so that they do not refill.
+    /// The constant clock tick that a quota's token buckets see during this window, so that they do
+    /// not refill.
     pub(crate) frozen_tick: u64,
     /// The clock tick at which the quota window ends.
     ends: u64,
@@ -61,7 +68,8 @@ pub(crate) struct WindowClock {
 /// What a node has counted for quotas.
 pub(crate) struct QuotaCounters {
     pub(crate) table: CellTable,
-    /// The quota accounts of each shard. They are kept outside the shard's actor, so that a restart of the actor does not lose them.
+    /// The quota accounts of each shard. They are kept outside the shard's actor, so that a restart
+    /// of the actor does not lose them.
     ledgers: Box<[Mutex<QuotaLedger>]>,
     /// One bit for each shard with counts that are not saved yet.
     pub(super) unsaved_shards: AtomicU64,
@@ -86,7 +94,8 @@ pub(super) struct ActiveQuota {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NotAQuota;
 
-/// The usage of one quota key in one time window: the tokens used by this node, and those used by other nodes as far as it knows.
+/// The usage of one quota key in one time window: the tokens used by this node, and those used by
+/// other nodes as far as it knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct QuotaCounts {
     pub(super) window_start: WindowStart,
@@ -98,13 +107,14 @@ pub(super) struct QuotaCounts {
 pub(super) const UNREPORTED_QUOTA_DIVISOR: u64 = 8;
 
 impl QuotaCounts {
-    /// Tokens used by this node that other nodes have not `confirmed`. Confirmed counts wrap around at 2³².
+    /// Tokens used by this node that other nodes have not `confirmed`. Confirmed counts wrap around
+    /// at 2³².
     pub(super) fn unconfirmed(&self, confirmed: u32) -> u64 {
         (self.own as u32).wrapping_sub(confirmed).into()
     }
 
-    /// Whether this node has used so much of a quota without acknowledgement from other nodes that it has to report it, assuming that each
-    /// of `nodes` has used as much.
+    /// Whether this node has used so much of a quota without acknowledgement from other nodes that
+    /// it has to report it, assuming that each of `nodes` has used as much.
     pub(super) fn is_report_due(&self, quota: u64, confirmed: u32, nodes: usize) -> bool {
         let unknown = self.unconfirmed(confirmed);
         unknown > 0
@@ -162,8 +172,9 @@ impl WindowClock {
         self.ends.saturating_sub(now)
     }
 
-    /// Returns the least number of ticks by which the quota's clock jumps when the next window begins, which refills its token buckets.
-    /// That is less than the window lasts, or the clock would run ahead of real time for good.
+    /// Returns the least number of ticks by which the quota's clock jumps when the next window
+    /// begins, which refills its token buckets. That is less than the window lasts, or the clock
+    /// would run ahead of real time for good.
     pub(super) fn distance(&self) -> u64 {
         match self.until.saturating_sub(self.begins) {
             1..=60 => 1 << 33,
@@ -181,7 +192,8 @@ impl WindowClock {
         self.begins == window_start.window_begin()
     }
 
-    /// Returns the quota usage that a key's bucket has counted in this time window, or `None` if the usage belongs to a later window.
+    /// Returns the quota usage that a key's bucket has counted in this time window, or `None` if
+    /// the usage belongs to a later window.
     pub(super) fn counts_of(&self, cell: &BucketCell) -> Option<QuotaCounts> {
         if cell.bucket().debt(self.frozen_tick) >= self.distance() {
             return None;
@@ -201,8 +213,9 @@ impl WindowClock {
         })
     }
 
-    /// Merges quota usage that another node reports: what other nodes have used, and what this node had used before it was restarted.
-    /// Returns whether anything was new. The caller must hold the lock of the shard's quota ledger.
+    /// Merges quota usage that another node reports: what other nodes have used, and what this node
+    /// had used before it was restarted. Returns whether anything was new. The caller must hold the
+    /// lock of the shard's quota ledger.
     fn merge(&self, cell: &BucketCell, reported: QuotaCounts) -> bool {
         let Some(current) = self.counts_of(cell) else {
             return false;
@@ -217,7 +230,8 @@ impl WindowClock {
         let own = reported.own.min(self.distance() - 1);
         let others = reported.others.min(self.distance());
         if reported.window_start > current.window_start {
-            // An operator has reset the key. The usage comes first, so that the old one is never reported as that after the reset.
+            // An operator has reset the key. The usage comes first, so that the old one is never
+            // reported as that after the reset.
             cell.update_own_usage(time, |_| own);
             cell.set_used_by_others(self.number(), reported.window_start.0, others);
             cell.update_full_at(|_| (time + own + others).min(most));
@@ -232,8 +246,8 @@ impl WindowClock {
     }
 }
 
-/// The name under which a limit's state is kept. A quota with another window has its own state, so that preparing a
-/// revision that is then rejected does not disturb the one in use.
+/// The name under which a limit's state is kept. A quota with another window has its own state, so
+/// that preparing a revision that is then rejected does not disturb the one in use.
 pub(super) fn state_name(limit: &Limit) -> LimitName {
     match limit.quota {
         Some(quota) => LimitName::new(format!(
@@ -273,8 +287,9 @@ impl QuotaCounters {
 }
 
 impl Limiter {
-    /// Starts a new time window for each quota whose window has ended. Returns when to call it again: when the next window begins, and at
-    /// least once an hour in case the wall clock is corrected. Also call it when a configuration with new limits is prepared.
+    /// Starts a new time window for each quota whose window has ended. Returns when to call it
+    /// again: when the next window begins, and at least once an hour in case the wall clock is
+    /// corrected. Also call it when a configuration with new limits is prepared.
     pub fn open_quota_windows(&self, wall: SystemTime, now: Instant) -> Duration {
         let now = self.clock.ticks(now);
         let mut registry = self.registry();
@@ -293,8 +308,8 @@ impl Limiter {
             .filter_map(|registered| Some((registered.limit.quota?, &registered.limit)));
         let opened = quotas.filter_map(|(quota, limit)| {
             let state = registry.states.get(&state_name(limit))?.upgrade()?;
-            // Two references are held by the registry and by this closure. Without a third the limit was removed, and
-            // no further window begins.
+            // Two references are held by the registry and by this closure. Without a third the
+            // limit was removed, and no further window begins.
             let used = Arc::strong_count(&state) > 2;
             used.then(|| {
                 state
@@ -324,8 +339,9 @@ impl Limiter {
         registry.active_quota(registry.limits.get(&number)?)
     }
 
-    /// Marks a quota key as used, so that its usage is saved and reported to the nodes that store its total. Reports it at once if all
-    /// nodes together could have used a large part of the remaining quota without reports.
+    /// Marks a quota key as used, so that its usage is saved and reported to the nodes that store
+    /// its total. Reports it at once if all nodes together could have used a large part of the
+    /// remaining quota without reports.
     #[inline]
     pub(super) fn mark_quota_used(&self, check: &LimitCheck<'_>, cell: &BucketCell) {
         self.quotas.mark_unsaved(check.key.upper_bits(SHARD_BITS));
@@ -348,8 +364,9 @@ impl Limiter {
         }
     }
 
-    /// Resets the usage of a rate limit or quota key on this node. Returns the reset's timestamp, for the other nodes that count the key.
-    /// It is later than that of any reset this node knows of.
+    /// Resets the usage of a rate limit or quota key on this node. Returns the reset's timestamp,
+    /// for the other nodes that count the key. It is later than that of any reset this node knows
+    /// of.
     pub fn reset_key(
         &self,
         policy: &LimitPolicy,
@@ -372,8 +389,8 @@ impl Limiter {
             window.begins,
             since_1970.saturating_sub(Duration::from_secs(window.begins)),
         );
-        // Two resets within a moment, or a reset by a node whose clock is ahead, must not get the same or an older
-        // stamp.
+        // Two resets within a moment, or a reset by a node whose clock is ahead, must not get the
+        // same or an older stamp.
         let cell = self.quotas.table.find(key);
         let current = cell
             .and_then(|cell| window.counts_of(cell))
@@ -407,7 +424,8 @@ impl Limiter {
         window_start
     }
 
-    /// Whether `member` has confirmed that it applied an operator's reset of a rate limit or quota key.
+    /// Whether `member` has confirmed that it applied an operator's reset of a rate limit or quota
+    /// key.
     pub fn has_confirmed_reset(
         &self,
         limit_key: &LimitKey,
@@ -417,7 +435,8 @@ impl Limiter {
         self.recent_resets.is_confirmed(limit_key, reset.0, member)
     }
 
-    /// Resets a rate limit key on this node: fills its token bucket and drops its lease (this node's granted share).
+    /// Resets a rate limit key on this node: fills its token bucket and drops its lease (this
+    /// node's granted share).
     pub(super) fn refill_bucket(&self, key: KeyHash, now: Instant) {
         let now = self.clock.ticks(now);
         if let Some(cell) = self.table.find(key) {
@@ -427,7 +446,8 @@ impl Limiter {
         }
     }
 
-    /// Merges other nodes' usage of a quota key into its local bucket. A missing bucket is created only if `create` is set.
+    /// Merges other nodes' usage of a quota key into its local bucket. A missing bucket is created
+    /// only if `create` is set.
     pub(super) fn merge_quota_counts(
         &self,
         quota: &ActiveQuota,
@@ -467,7 +487,8 @@ impl Limiter {
         })
     }
 
-    /// Returns a quota key's usage by member in the current window (its account), if this node stores it.
+    /// Returns a quota key's usage by member in the current window (its account), if this node
+    /// stores it.
     pub fn quota_account(&self, limit_key: &LimitKey) -> Result<Option<QuotaAccount>, NotAQuota> {
         let quota = self.quota_by_id(limit_key.limit).ok_or(NotAQuota)?;
         let ledger = self
@@ -479,7 +500,8 @@ impl Limiter {
             .cloned())
     }
 
-    /// Calls `visit` for every key of a shard of which anything was used in the current window, on any node.
+    /// Calls `visit` for every key of a shard of which anything was used in the current window, on
+    /// any node.
     pub(super) fn for_each_quota_key(
         &self,
         shard: usize,

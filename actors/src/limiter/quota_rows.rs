@@ -1,7 +1,9 @@
-//! Exports quota usage as rows for saving, and merges the rows that a node reads from its disk or receives from other nodes.
+//! Exports quota usage as rows for saving, and merges the rows that a node reads from its disk or
+//! receives from other nodes.
 //!
-//! A row states what one member has used of one key in one window. That number only grows, so the larger of two is the
-//! later one. Rows may therefore be merged in any order, twice, or from an old backup, without counting anything twice.
+//! A row states what one member has used of one key in one window. That number only grows, so the
+//! larger of two is the later one. Rows may therefore be merged in any order, twice, or from an old
+//! backup, without counting anything twice.
 
 use super::{
     KeyHash, Limiter, SHARDS,
@@ -36,9 +38,9 @@ fn row(limit_key: &LimitKey, window_start: u64, member: u64, used: u64) -> Quota
 }
 
 impl Limiter {
-    /// Calls `write` with the quota usage to save: that of the [`SHARDS`] which have changed since they were last saved, beginning with the
-    /// shard after `after`, until there are `most` rows. A lock is held until `write` returns, so that older counts never overwrite newer
-    /// ones.
+    /// Calls `write` with the quota usage to save: that of the [`SHARDS`] which have changed since
+    /// they were last saved, beginning with the shard after `after`, until there are `most` rows. A
+    /// lock is held until `write` returns, so that older counts never overwrite newer ones.
     pub fn save_quotas<T>(
         &self,
         after: usize,
@@ -99,8 +101,8 @@ impl Limiter {
         rows
     }
 
-    /// Returns the quota usage to send to a node that has just started: what each member has used of the keys of one of the [`SHARDS`].
-    /// `me` is the name of this node.
+    /// Returns the quota usage to send to a node that has just started: what each member has used
+    /// of the keys of one of the [`SHARDS`]. `me` is the name of this node.
     pub fn quota_rows_for_peer(&self, me: &str, shard: usize) -> Vec<QuotaRow> {
         let me = placement::member_id(me);
         let (mut rows, _) = self.rows_of_accounts(shard);
@@ -119,7 +121,8 @@ impl Limiter {
         rows
     }
 
-    /// Returns the cluster-wide quota usage that this node stores for a shard: one row per key and member, and the total of each key.
+    /// Returns the cluster-wide quota usage that this node stores for a shard: one row per key and
+    /// member, and the total of each key.
     fn rows_of_accounts(&self, shard: usize) -> (Vec<QuotaRow>, BTreeMap<LimitKey, u64>) {
         let accounts = self.quotas.ledger(shard);
         let rows = |(limit_key, account): (&LimitKey, &QuotaAccount)| {
@@ -141,7 +144,8 @@ impl Limiter {
         )
     }
 
-    /// Restores the quota usage that this node, named `me`, has saved to disk. Rows of removed limits and past windows are ignored.
+    /// Restores the quota usage that this node, named `me`, has saved to disk. Rows of removed
+    /// limits and past windows are ignored.
     pub fn restore_quotas(&self, me: &str, rows: &[QuotaRow], now: Instant) {
         let mut changed_accounts = BTreeMap::new();
         for QuotaRow {
@@ -201,8 +205,9 @@ impl Limiter {
 
     /// Merges the [rows](Self::quota_rows_for_peer) of another node.
     ///
-    /// The rows also update the quota accounts that this node is responsible for, because those quotas may not have been configured here
-    /// yet when the previous holders handed the accounts over.
+    /// The rows also update the quota accounts that this node is responsible for, because those
+    /// quotas may not have been configured here yet when the previous holders handed the accounts
+    /// over.
     pub fn merge_peer_quotas(&self, owners: &mut KeyOwners, rows: &[QuotaRow], now: Instant) {
         let me = owners.own_name().clone();
         let mut accounts: BTreeMap<LimitKey, (ActiveQuota, QuotaAccount)> = BTreeMap::new();
@@ -279,8 +284,9 @@ impl Limiter {
         self.merge_quota_counts(quota, KeyHash::from_limit_key(limit_key), counts, true, now);
     }
 
-    /// Marks the quota usage of other nodes as unknown until [`finish_peer_quotas`](Self::finish_peer_quotas) is called. Does nothing if no
-    /// quota is counted by the whole cluster.
+    /// Marks the quota usage of other nodes as unknown until
+    /// [`finish_peer_quotas`](Self::finish_peer_quotas) is called. Does nothing if no quota is
+    /// counted by the whole cluster.
     pub fn await_peer_quotas(&self) {
         let shared =
             self.registry().limits.values().any(|known| {

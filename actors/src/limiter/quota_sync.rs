@@ -1,9 +1,11 @@
-//! Reports this node's quota usage to other nodes, and maintains the quota accounts (a key's usage by member) that this node stores.
+//! Reports this node's quota usage to other nodes, and maintains the quota accounts (a key's usage
+//! by member) that this node stores.
 //!
-//! A node reports its usage of a key to the node that stores the key's account in its region, and receives the usage of all other nodes in
-//! reply. It reports at the first request for a key, within ten seconds while requests keep coming, and immediately if all nodes together
-//! could have used an eighth of the remaining quota without reporting. When a quota is used up, all nodes are notified. Unanswered reports
-//! are repeated. A key without requests causes no messages.
+//! A node reports its usage of a key to the node that stores the key's account in its region, and
+//! receives the usage of all other nodes in reply. It reports at the first request for a key,
+//! within ten seconds while requests keep coming, and immediately if all nodes together could have
+//! used an eighth of the remaining quota without reporting. When a quota is used up, all nodes are
+//! notified. Unanswered reports are repeated. A key without requests causes no messages.
 
 use super::{
     KeyHash, Limiter,
@@ -23,32 +25,36 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The shortest interval between two checks of a quota key's usage. The interval depends on how soon the rest of the quota could be used
-/// up.
+/// The shortest interval between two checks of a quota key's usage. The interval depends on how
+/// soon the rest of the quota could be used up.
 const URGENT_INTERVAL: Duration = Duration::from_millis(2);
 const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// The longest time until this node reports its use of a quota to other nodes, however little it has used.
+/// The longest time until this node reports its use of a quota to other nodes, however little it
+/// has used.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
-/// The longest wait before a quota usage report without a reply is repeated. The wait starts at a second and doubles, because the other
-/// node may not have the quota configured.
+/// The longest wait before a quota usage report without a reply is repeated. The wait starts at a
+/// second and doubles, because the other node may not have the quota configured.
 const PATIENCE_MAX: Duration = Duration::from_secs(300);
 
-/// How long a node that holds a replica of a quota key's usage waits before it updates the other replicas, unless the quota is nearly used
-/// up.
+/// How long a node that holds a replica of a quota key's usage waits before it updates the other
+/// replicas, unless the quota is nearly used up.
 const BETWEEN_HOLDERS: Duration = Duration::from_millis(250);
 
 /// How often the usage totals (accounts) of past quota windows are removed.
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The batch size for the quota usage updates that are sent to other nodes. The rest waits for the next batch.
+/// The batch size for the quota usage updates that are sent to other nodes. The rest waits for the
+/// next batch.
 const ITEMS_MAX: usize = 512;
 
-/// How many hash slots, the ranges by which quota keys are assigned to nodes, fall into one shard of the limiter.
+/// How many hash slots, the ranges by which quota keys are assigned to nodes, fall into one shard
+/// of the limiter.
 const SLOTS_PER_SHARD: usize = 1 << (HASH_SLOT_BITS - SHARD_BITS);
 
-/// A message item about one rate limit or quota key, addressed to a cluster member, which may be this node.
+/// A message item about one rate limit or quota key, addressed to a cluster member, which may be
+/// this node.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct OutgoingItem {
     pub(super) to: LimitNode,
@@ -65,18 +71,22 @@ pub(super) struct QuotaSync {
     /// The quota accounts with changes that another node holding a copy does not have yet.
     holder_updates: BTreeMap<LimitKey, HolderUpdate>,
     updates_due: BTreeSet<(Instant, LimitKey)>,
-    /// For each hash slot (range of quota keys) of the shard, the nodes that store its usage totals, as of the last membership change.
+    /// For each hash slot (range of quota keys) of the shard, the nodes that store its usage
+    /// totals, as of the last membership change.
     holders: Vec<Vec<LimitNode>>,
-    /// When the usage totals (accounts) of past quota windows are removed next; `None` if there are no accounts.
+    /// When the usage totals (accounts) of past quota windows are removed next; `None` if there are
+    /// no accounts.
     cleans_up_at: Option<Instant>,
 }
 
-/// When a quota key's changed usage is sent to the other nodes that hold a replica of it, and how long they have to reply.
+/// When a quota key's changed usage is sent to the other nodes that hold a replica of it, and how
+/// long they have to reply.
 #[derive(Clone, Copy, Debug)]
 struct HolderUpdate {
     due: Instant,
     patience: Duration,
-    /// The quota tokens used since this node last updated the other nodes that hold a replica of the key's usage.
+    /// The quota tokens used since this node last updated the other nodes that hold a replica of
+    /// the key's usage.
     more: u64,
 }
 
@@ -84,8 +94,8 @@ struct HolderUpdate {
 #[derive(Clone, Copy, Debug)]
 struct WatchedQuotaKey {
     limit: u32,
-    /// The time of the last usage report to the node that holds the quota's account, and the usage in it. `patience` is how long that node
-    /// has to reply.
+    /// The time of the last usage report to the node that holds the quota's account, and the usage
+    /// in it. `patience` is how long that node has to reply.
     last_report: Option<(Instant, u64)>,
     patience: Duration,
     /// When the quota key's usage was last checked.
@@ -97,8 +107,9 @@ struct WatchedQuotaKey {
 }
 
 impl QuotaSync {
-    /// Creates the state of a shard's quota usage reports. Clears the report flags that a previous instance has left on the shard's
-    /// buckets, so that the next request for each key queues it for reporting again.
+    /// Creates the state of a shard's quota usage reports. Clears the report flags that a previous
+    /// instance has left on the shard's buckets, so that the next request for each key queues it
+    /// for reporting again.
     pub(super) fn new(limiter: &Limiter, shard: usize, own_name: &str, now: Instant) -> Self {
         limiter
             .quotas
@@ -236,7 +247,8 @@ impl QuotaSync {
         items
     }
 
-    /// Applies a report of how much of a quota a cluster member has used. That member may be the sender or another one.
+    /// Applies a report of how much of a quota a cluster member has used. That member may be the
+    /// sender or another one.
     pub(super) fn handle_quota_used(
         &mut self,
         limiter: &Limiter,
@@ -251,8 +263,8 @@ impl QuotaSync {
             member: used.member,
             used: used.used,
         };
-        // Without the quota or without room, the reply repeats the report, so that the sender does not repeat it again
-        // and again.
+        // Without the quota or without room, the reply repeats the report, so that the sender does
+        // not repeat it again and again.
         let mut total = QuotaTotal {
             window_start: used.window_start,
             member: usage.member,
@@ -297,7 +309,8 @@ impl QuotaSync {
         items
     }
 
-    /// Applies a quota key's total usage, which another node sends in reply to a usage report or when the quota is used up.
+    /// Applies a quota key's total usage, which another node sends in reply to a usage report or
+    /// when the quota is used up.
     pub(super) fn handle_quota_total(
         &mut self,
         limiter: &Limiter,
@@ -336,8 +349,8 @@ impl QuotaSync {
         }
     }
 
-    /// Applies an operator's reset of a quota key. The nodes that hold the key's account record the reset for nodes that are down or
-    /// unreachable.
+    /// Applies an operator's reset of a quota key. The nodes that hold the key's account record the
+    /// reset for nodes that are down or unreachable.
     pub(super) fn apply_reset(
         &mut self,
         limiter: &Limiter,
@@ -401,8 +414,8 @@ impl QuotaSync {
         self.due.insert((watch.due, key));
     }
 
-    /// Reports a quota key's usage if that is due. Returns when to check the key again, or `None` if all nodes that store its total know
-    /// the usage.
+    /// Reports a quota key's usage if that is due. Returns when to check the key again, or `None`
+    /// if all nodes that store its total know the usage.
     fn check_key(
         &mut self,
         limiter: &Limiter,
@@ -417,7 +430,8 @@ impl QuotaSync {
             cell.clear_flags(WATCHED | REPORT_DUE);
             return None;
         };
-        // Clear the flag before the counts are read, so that a request that comes in between sets it again.
+        // Clear the flag before the counts are read, so that a request that comes in between sets
+        // it again.
         cell.clear_flags(REPORT_DUE);
         let Some(counts) = quota.window.counts_of(cell) else {
             return Some(now + INTERVAL_MIN);
@@ -449,7 +463,8 @@ impl QuotaSync {
                 .is_some_and(|(reported_at, _)| now >= reported_at + KNOWN_WITHIN)
         {
             cell.clear_flags(WATCHED);
-            // A request may have used tokens before the flag was cleared, and so not have reported them.
+            // A request may have used tokens before the flag was cleared, and so not have reported
+            // them.
             return quota
                 .window
                 .counts_of(cell)
@@ -512,7 +527,8 @@ impl QuotaSync {
         Some(now + next_interval(left, own + others, watch.last_total, now))
     }
 
-    /// Records a member's usage in a quota key's cluster-wide total (its account), and tells all nodes when the quota is used up.
+    /// Records a member's usage in a quota key's cluster-wide total (its account), and tells all
+    /// nodes when the quota is used up.
     #[expect(
         clippy::too_many_arguments,
         reason = "a report has many parts, and the items to send are collected by the caller"
@@ -668,7 +684,8 @@ impl QuotaSync {
                 }),
             );
         }
-        // A node that drains keeps its accounts for its disk: after its restart, the members that they name may be down.
+        // A node that drains keeps its accounts for its disk: after its restart, the members that
+        // they name may be down.
         let stays = owners
             .nodes_in_region()
             .any(|name| name == owners.own_name());
@@ -693,7 +710,8 @@ impl QuotaSync {
     }
 }
 
-/// Returns the members to send a quota key's usage totals to: the others that hold a replica, or only the first if this node holds none.
+/// Returns the members to send a quota key's usage totals to: the others that hold a replica, or
+/// only the first if this node holds none.
 fn others_to_tell(owners: &mut KeyOwners, key: u64) -> Vec<LimitNode> {
     let holders = owners.quota_holders(key);
     let is_holder = holders
@@ -707,7 +725,8 @@ fn others_to_tell(owners: &mut KeyOwners, key: u64) -> Vec<LimitNode> {
         .collect()
 }
 
-/// Marks `used` quota tokens of this node as acknowledged by a node that stores the key's total usage.
+/// Marks `used` quota tokens of this node as acknowledged by a node that stores the key's total
+/// usage.
 fn confirm(limiter: &Limiter, limit_key: LimitKey, used: u64) {
     if let Some(cell) = limiter
         .quotas
@@ -718,8 +737,8 @@ fn confirm(limiter: &Limiter, limit_key: LimitKey, used: u64) {
     }
 }
 
-/// Returns how long to wait before the usage of a quota key with `left` tokens remaining is checked again. The wait is shorter the faster
-/// the quota was used since the last check.
+/// Returns how long to wait before the usage of a quota key with `left` tokens remaining is checked
+/// again. The wait is shorter the faster the quota was used since the last check.
 fn next_interval(
     left: u64,
     used: u64,

@@ -1,11 +1,13 @@
-//! Remembers which keys an operator has reset, for as long as other nodes may report usage from before the reset.
+//! Remembers which keys an operator has reset, for as long as other nodes may report usage from
+//! before the reset.
 //!
-//! A node that has applied a reset confirms it to the nodes that it shares the limit with. Until then its reports of the key are ignored,
-//! because they may be from before the reset, and the node is told of the reset. So a reset also reaches nodes that were down or
-//! unreachable. Resets of one key are ordered by their timestamps, which come from the wall clock; the latest one counts.
+//! A node that has applied a reset confirms it to the nodes that it shares the limit with. Until
+//! then its reports of the key are ignored, because they may be from before the reset, and the node
+//! is told of the reset. So a reset also reaches nodes that were down or unreachable. Resets of one
+//! key are ordered by their timestamps, which come from the wall clock; the latest one counts.
 //!
-//! The timestamp of a quota's reset is its [`WindowStart`](cluster::limits::WindowStart). It is stored with every quota key's usage, so no
-//! quota reports have to be ignored.
+//! The timestamp of a quota's reset is its [`WindowStart`](cluster::limits::WindowStart). It is
+//! stored with every quota key's usage, so no quota reports have to be ignored.
 
 use cluster::{limits::LimitKey, lock};
 use std::{
@@ -17,17 +19,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most resets of rate limit keys that are remembered. Beyond that, the one that expires first is dropped.
+/// The most resets of rate limit keys that are remembered. Beyond that, the one that expires first
+/// is dropped.
 const RESETS_MAX: usize = 1_024;
 
-/// How often the reset of a rate limit key is sent to a node that does not confirm it. After that it counts as confirmed, because releases
-/// up to 0.1.0 never confirm.
+/// How often the reset of a rate limit key is sent to a node that does not confirm it. After that
+/// it counts as confirmed, because releases up to 0.1.0 never confirm.
 const SENT_MAX: u8 = 3;
 const SEND_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(super) struct RecentResets {
-    /// Whether any reset of a rate limit key is remembered. If not, requests and messages need no lock.
+    /// Whether any reset of a rate limit key is remembered. If not, requests and messages need no
+    /// lock.
     has_any: AtomicBool,
     resets: Mutex<BTreeMap<LimitKey, RecentReset>>,
 }
@@ -35,7 +39,8 @@ pub(super) struct RecentResets {
 struct RecentReset {
     stamp: u64,
     applied: Instant,
-    /// When usage from before the reset of the rate limit key no longer matters, so that the reset can be forgotten.
+    /// When usage from before the reset of the rate limit key no longer matters, so that the reset
+    /// can be forgotten.
     until: Instant,
     members: BTreeMap<Arc<str>, ResetDelivery>,
 }
@@ -47,12 +52,13 @@ enum ResetDelivery {
     Sent { times: u8, at: Instant },
 }
 
-/// Whether a node's usage report for a rate limit key can be used, or may predate a reset of the key.
+/// Whether a node's usage report for a rate limit key can be used, or may predate a reset of the
+/// key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ReportValidity {
     Current,
-    /// The reporting node may not have applied the rate limit key's reset with this timestamp. If `tell` is set, it has to be sent the
-    /// reset now.
+    /// The reporting node may not have applied the rate limit key's reset with this timestamp. If
+    /// `tell` is set, it has to be sent the reset now.
     Outdated {
         stamp: u64,
         tell: bool,
@@ -60,7 +66,8 @@ pub(super) enum ReportValidity {
 }
 
 impl RecentResets {
-    /// Remembers an operator's reset of a rate limit key. Returns false if this reset or a later one was already applied.
+    /// Remembers an operator's reset of a rate limit key. Returns false if this reset or a later
+    /// one was already applied.
     pub(super) fn record(
         &self,
         limit_key: LimitKey,
@@ -106,7 +113,8 @@ impl RecentResets {
             .flatten()
     }
 
-    /// Remembers that `member` has applied a rate limit key's reset with the timestamp `stamp`, or a later one.
+    /// Remembers that `member` has applied a rate limit key's reset with the timestamp `stamp`, or
+    /// a later one.
     pub(super) fn confirm(&self, limit_key: &LimitKey, stamp: u64, member: &Arc<str>) {
         if let Some(resets) = self
             .resets()
@@ -127,7 +135,8 @@ impl RecentResets {
         })
     }
 
-    /// Decides whether a node's usage report for a rate limit key can be used, or may predate a reset of the key.
+    /// Decides whether a node's usage report for a rate limit key can be used, or may predate a
+    /// reset of the key.
     pub(super) fn check_report(
         &self,
         limit_key: &LimitKey,
@@ -178,7 +187,8 @@ impl RecentResets {
         }
     }
 
-    /// Whether the limit key was reset at or after `asked`, so that another node's reply to a request sent then may be outdated.
+    /// Whether the limit key was reset at or after `asked`, so that another node's reply to a
+    /// request sent then may be outdated.
     pub(super) fn is_outdated(&self, limit_key: impl FnOnce() -> LimitKey, asked: Instant) -> bool {
         self.has_any.load(Relaxed)
             && self

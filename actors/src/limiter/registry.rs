@@ -1,4 +1,5 @@
-//! All limits of this node: the state that revisions of a limit share, and the ids under which other nodes know them.
+//! All limits of this node: the state that revisions of a limit share, and the ids under which
+//! other nodes know them.
 
 use super::{
     bucket::BucketRule,
@@ -16,14 +17,15 @@ use std::{
     },
 };
 
-/// The most rate limits whose rate and burst stay registered after they were removed from the configuration. Beyond that, the oldest are
-/// dropped.
+/// The most rate limits whose rate and burst stay registered after they were removed from the
+/// configuration. Beyond that, the oldest are dropped.
 const RULES_MAX: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct LimitRegistry {
     pub(super) states: BTreeMap<LimitName, Weak<LimitState>>,
-    /// Keeps the states of quotas alive: a quota that is removed and comes back within its window goes on counting.
+    /// Keeps the states of quotas alive: a quota that is removed and comes back within its window
+    /// goes on counting.
     pub(super) quota_states: BTreeMap<LimitName, Arc<LimitState>>,
     /// The newest revision of each limit, by the limit's number.
     pub(super) limits: BTreeMap<u32, RegisteredLimit>,
@@ -34,9 +36,11 @@ pub(super) struct LimitRegistry {
     cluster_seed: Option<[u8; 16]>,
     /// The seed for the keys of quotas, if it differs from the cluster's seed.
     quota_seed: Option<[u8; 16]>,
-    /// The limits whose token buckets have yet to be converted to a new rate or burst, by node-local id.
+    /// The limits whose token buckets have yet to be converted to a new rate or burst, by
+    /// node-local id.
     pub(super) changed_rules: BTreeMap<u32, RuleChange>,
-    /// The size of `states` at which the entries of limits that are no longer configured are purged.
+    /// The size of `states` at which the entries of limits that are no longer configured are
+    /// purged.
     purge_len: usize,
 }
 
@@ -82,7 +86,8 @@ impl LimitRegistry {
         }
     }
 
-    /// Recalculates each limit's cluster-wide id, and the initial state of its key hasher, from the current hash seeds.
+    /// Recalculates each limit's cluster-wide id, and the initial state of its key hasher, from the
+    /// current hash seeds.
     fn update_ids(&mut self) {
         self.ids.clear();
         for (name, state) in self
@@ -128,7 +133,8 @@ impl LimitRegistry {
                 carries_debt,
             },
         );
-        // The debt of a quota is the number of tokens used, so it stays right when the quota changes.
+        // The debt of a quota is the number of tokens used, so it stays right when the quota
+        // changes.
         if let Some(before) = before
             .map(|registered| registered.rule)
             .filter(|before| limit.is_rate() && *before != rule)
@@ -163,8 +169,8 @@ impl LimitRegistry {
         })
     }
 
-    /// Returns the state that all revisions of a limit share, creating it if needed. `own_seed` hashes keys until the cluster agrees on a
-    /// seed.
+    /// Returns the state that all revisions of a limit share, creating it if needed. `own_seed`
+    /// hashes keys until the cluster agrees on a seed.
     pub(super) fn get_or_create_state(
         &mut self,
         limit: &Limit,
@@ -174,7 +180,8 @@ impl LimitRegistry {
         if let Some(state) = self.states.get(&name).and_then(Weak::upgrade) {
             return state;
         }
-        // A limit that was removed and comes back gets its old number, because cells of its keys may still refer to it.
+        // A limit that was removed and comes back gets its old number, because cells of its keys
+        // may still refer to it.
         let is_same_limit = |registered: &RegisteredLimit| {
             limit.quota.is_none()
                 && registered.limit.quota.is_none()
@@ -193,7 +200,8 @@ impl LimitRegistry {
                 .filter_map(Weak::upgrade)
                 .map(|state| state.number())
                 .collect();
-            // The rules of removed limits are kept longer: their keys may still owe tokens when the limit comes back.
+            // The rules of removed limits are kept longer: their keys may still owe tokens when the
+            // limit comes back.
             let is_removed = |number: &u32, registered: &RegisteredLimit| {
                 !numbers.contains(number) && registered.limit.quota.is_none()
             };

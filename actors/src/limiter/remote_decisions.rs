@@ -1,9 +1,10 @@
-//! Strict rate limits: one cluster member (the key's owner) decides every request for a key. The node that receives a request asks that
-//! member.
+//! Strict rate limits: one cluster member (the key's owner) decides every request for a key. The
+//! node that receives a request asks that member.
 //!
-//! The owner decides from its local token bucket, whose usage it reports to the cluster like that of any other bucket. This module neither
-//! waits nor sends messages. If the owner does not answer in time, the asking node decides locally. After several missed replies, that node
-//! stops asking for every request.
+//! The owner decides from its local token bucket, whose usage it reports to the cluster like that
+//! of any other bucket. This module neither waits nor sends messages. If the owner does not answer
+//! in time, the asking node decides locally. After several missed replies, that node stops asking
+//! for every request.
 
 use super::{Limiter, REPLY_WANTED, RemoteVerdict, recent_resets::ReportValidity};
 use cluster::{
@@ -21,10 +22,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most requests that may wait for another node's rate limit decision at the same time. This node decides further ones itself.
+/// The most requests that may wait for another node's rate limit decision at the same time. This
+/// node decides further ones itself.
 const WAITING_MAX: usize = 4_096;
 
-/// After this many missing replies in a row, a member is asked for rate limit decisions only once per [`RETRY_AFTER`] until it answers.
+/// After this many missing replies in a row, a member is asked for rate limit decisions only once
+/// per [`RETRY_AFTER`] until it answers.
 const MISSES_MAX: u32 = 5;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -56,7 +59,8 @@ struct MissedReplies {
 pub enum DecidedBy {
     /// This node owns the rate limit key, and so decides itself.
     ThisNode,
-    /// The node that owns the rate limit key does not answer, or too many requests are waiting for remote decisions.
+    /// The node that owns the rate limit key does not answer, or too many requests are waiting for
+    /// remote decisions.
     Unavailable,
     Owner {
         name: Arc<str>,
@@ -77,8 +81,9 @@ impl RemoteDecisions {
         }))
     }
 
-    /// Finds the cluster member that decides each request for a key of a strict rate limit and, if that is another node, creates the
-    /// message item to send to it. `then` is called with the reply, if one comes.
+    /// Finds the cluster member that decides each request for a key of a strict rate limit and, if
+    /// that is another node, creates the message item to send to it. `then` is called with the
+    /// reply, if one comes.
     pub fn ask(
         &self,
         view: &ClusterView,
@@ -160,8 +165,8 @@ impl RemoteDecisions {
         }
     }
 
-    /// Handles and removes the requests for rate limit decisions, and the replies to such requests, in a peer's message. Returns the
-    /// replies to send.
+    /// Handles and removes the requests for rate limit decisions, and the replies to such requests,
+    /// in a peer's message. Returns the replies to send.
     pub fn receive(
         &self,
         limiter: &Limiter,

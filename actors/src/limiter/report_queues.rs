@@ -1,5 +1,5 @@
-//! Queues to which requests add the rate limit keys whose usage has to be reported to the nodes that own them. Each shard has one bounded
-//! queue, and requests never block on it.
+//! Queues to which requests add the rate limit keys whose usage has to be reported to the nodes
+//! that own them. Each shard has one bounded queue, and requests never block on it.
 
 use super::{SHARDS, key::KeyHash, table::SHARD_BITS};
 use crate::runtime::inspect::ActorSlot;
@@ -15,8 +15,9 @@ const QUEUE_MAX: usize = 1_024;
 
 pub(super) struct ReportQueues {
     shards: Box<[ShardReportQueue]>,
-    /// One bit for each shard that already tracks as many rate limit keys for usage reports as it can, so that requests do not queue
-    /// further ones. All bits are in one word, because every request reads it.
+    /// One bit for each shard that already tracks as many rate limit keys for usage reports as it
+    /// can, so that requests do not queue further ones. All bits are in one word, because every
+    /// request reads it.
     full: AtomicU64,
 }
 
@@ -32,7 +33,8 @@ pub(super) struct ReportRequest {
 
 #[derive(Default)]
 struct ShardReportQueue {
-    /// The queue itself, allocated for the first key: the channels of all shards take 2 MB, and many nodes never report a key.
+    /// The queue itself, allocated for the first key: the channels of all shards take 2 MB, and
+    /// many nodes never report a key.
     channel: OnceLock<Channel>,
     /// Whether any rate limit key is queued for a usage report.
     has_keys: AtomicBool,
@@ -82,7 +84,8 @@ impl ReportQueues {
         }
     }
 
-    /// Queues a key to be reported and wakes the shard's actor if needed. Returns false if the queue is full.
+    /// Queues a key to be reported and wakes the shard's actor if needed. Returns false if the
+    /// queue is full.
     pub(super) fn push(&self, request: ReportRequest, is_urgent: bool) -> bool {
         let queue = &self.shards[request.key.upper_bits(SHARD_BITS)];
         if queue
@@ -107,7 +110,8 @@ impl ReportQueues {
         let Some(channel) = queue.channel.get() else {
             return Vec::new();
         };
-        // Clear the flags before reading the queue, so that a key that is added meanwhile wakes the actor again.
+        // Clear the flags before reading the queue, so that a key that is added meanwhile wakes the
+        // actor again.
         queue.has_keys.store(false, Relaxed);
         queue.is_urgent.store(false, Relaxed);
         let receiver = lock(&channel.receiver);

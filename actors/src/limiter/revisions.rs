@@ -1,5 +1,6 @@
-//! Applies configuration changes to the limiter. It creates the policies for a new configuration's limits, looks up the newest policy of a
-//! limit, and rescales the token buckets of limits whose rate or burst has changed.
+//! Applies configuration changes to the limiter. It creates the policies for a new configuration's
+//! limits, looks up the newest policy of a limit, and rescales the token buckets of limits whose
+//! rate or burst has changed.
 
 use super::{
     Limiter, SHARDS,
@@ -12,16 +13,16 @@ use config::Limit;
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 impl Limiter {
-    /// Creates the policy of a limit in a new configuration, and makes it the current one at once. A limit with the same name keeps its
-    /// token buckets and counters.
+    /// Creates the policy of a limit in a new configuration, and makes it the current one at once.
+    /// A limit with the same name keeps its token buckets and counters.
     pub fn policy(&self, limit: &Limit) -> Arc<LimitPolicy> {
         let policy = self.prepare_policy(limit);
         self.adopt_policy(limit, &policy);
         policy
     }
 
-    /// Creates the policy of a limit in a revision that may still be rejected. Requests of other nodes are decided by
-    /// the previous policy until this one is [adopted](Self::adopt_policy).
+    /// Creates the policy of a limit in a revision that may still be rejected. Requests of other
+    /// nodes are decided by the previous policy until this one is [adopted](Self::adopt_policy).
     pub fn prepare_policy(&self, limit: &Limit) -> Arc<LimitPolicy> {
         let state = self.registry().get_or_create_state(limit, &self.seed);
         Arc::new(LimitPolicy::new(limit, &self.seed, state))
@@ -31,10 +32,11 @@ impl Limiter {
         self.registry().register(limit, policy);
     }
 
-    /// After limits were adopted with another rate or burst, converts their buckets so that each stays as full as it
-    /// was. Call it with `slower` right before requests use the new policies, for buckets that now take longer to fill,
-    /// and without it right after, for the others. In this order a request that comes in between is charged too little
-    /// rather than too much. Visits every cell.
+    /// After limits were adopted with another rate or burst, converts their buckets so that each
+    /// stays as full as it was. Call it with `slower` right before requests use the new policies,
+    /// for buckets that now take longer to fill, and without it right after, for the others. In
+    /// this order a request that comes in between is charged too little rather than too much.
+    /// Visits every cell.
     pub fn rescale_buckets(&self, slower: bool, now: impl Fn() -> Instant) {
         let is_due = |(_, changed): &(u32, RuleChange)| {
             (changed.rule.tolerance > changed.before.tolerance) == slower
@@ -59,7 +61,8 @@ impl Limiter {
             }
         };
         let now = || self.clock.ticks(now());
-        // Overflow cells come first: a key that gets its own cell meanwhile copies the debt from there.
+        // Overflow cells come first: a key that gets its own cell meanwhile copies the debt from
+        // there.
         for cell in changed
             .values()
             .flat_map(|changed| changed.state.overflow_cells())
@@ -77,7 +80,8 @@ impl Limiter {
         self.registry().limits.get(&number).cloned()
     }
 
-    /// Returns the rate and burst that this node has configured for the limit with the cluster-wide id `id`.
+    /// Returns the rate and burst that this node has configured for the limit with the cluster-wide
+    /// id `id`.
     pub(super) fn configured_terms(&self, id: u64) -> Option<RateTerms> {
         self.registry().limit_by_id(id).map(RegisteredLimit::terms)
     }

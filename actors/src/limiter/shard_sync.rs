@@ -1,8 +1,9 @@
-//! Enforces cluster-wide limits for the keys of one shard. It reports this node's usage to the node that coordinates each key (its owner),
-//! tracks all nodes' usage of the keys that this node owns, and applies other nodes' messages to the local token buckets.
+//! Enforces cluster-wide limits for the keys of one shard. It reports this node's usage to the node
+//! that coordinates each key (its owner), tracks all nodes' usage of the keys that this node owns,
+//! and applies other nodes' messages to the local token buckets.
 //!
-//! This module neither waits nor does I/O: it returns the messages to send. A lost message makes a limit less exact for a while and has no
-//! other effect.
+//! This module neither waits nor does I/O: it returns the messages to send. A lost message makes a
+//! limit less exact for a while and has no other effect.
 
 use super::{
     Limiter,
@@ -25,30 +26,34 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most rate limit keys per shard for which this node keeps an account: the shared token bucket and each node's demand.
+/// The most rate limit keys per shard for which this node keeps an account: the shared token bucket
+/// and each node's demand.
 const ACCOUNTS_MAX: usize = 1_024;
 
-/// The most replies to rate limit usage reports that may wait to be sent. Beyond that, reports for keys that this node does not track are
-/// not answered.
+/// The most replies to rate limit usage reports that may wait to be sent. Beyond that, reports for
+/// keys that this node does not track are not answered.
 const REPLIES_MAX: usize = 256;
 
-/// How often a message between regions is forwarded at most: to a representative of its own region, to one of a region
-/// in between, to one of the target region, and to the owner.
+/// How often a message between regions is forwarded at most: to a representative of its own region,
+/// to one of a region in between, to one of the target region, and to the owner.
 pub const HOPS_MAX: u8 = 4;
 
-/// The time between two batches of a shard's rate limit usage reports if no queued report is urgent.
+/// The time between two batches of a shard's rate limit usage reports if no queued report is
+/// urgent.
 const LATE: Duration = Duration::from_millis(20);
 /// The time between two batches of a shard's rate limit usage reports if a queued report is urgent.
 const SOON: Duration = Duration::from_millis(2);
 
-/// After a batch with more rate limit usage reports than this, urgent reports wait for `LATE` as well. Otherwise a caller that invents keys
-/// could keep a core busy.
+/// After a batch with more rate limit usage reports than this, urgent reports wait for `LATE` as
+/// well. Otherwise a caller that invents keys could keep a core busy.
 const REPORTS_MANY: usize = 16;
 
-/// [`ItemHeader::number`] of a reset that asks for a confirmation. A reset with any other number is a confirmation.
+/// [`ItemHeader::number`] of a reset that asks for a confirmation. A reset with any other number is
+/// a confirmation.
 pub const REPLY_WANTED: u32 = 0;
 
-/// The reset of a rate limit key is remembered for this long, plus twice the time that its token bucket takes to refill.
+/// The reset of a rate limit key is remembered for this long, plus twice the time that its token
+/// bucket takes to refill.
 const RESET_KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// Rate limit messages to send, by the name of the receiving cluster member.
@@ -57,18 +62,20 @@ pub type OutgoingMessages = BTreeMap<Arc<str>, LimitMessage>;
 /// Statistics on the rate limit keys whose usage this node counts together with other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SharedKeyCounts {
-    /// The number of rate limit keys for which this node sends usage reports and gets replies from the owning node.
+    /// The number of rate limit keys for which this node sends usage reports and gets replies from
+    /// the owning node.
     pub with_owner: usize,
     pub without_owner: usize,
-    /// The number of rate limit keys whose shared token bucket (account) this node keeps while it hears from all regions.
+    /// The number of rate limit keys whose shared token bucket (account) this node keeps while it
+    /// hears from all regions.
     pub connected_accounts: usize,
     pub partitioned_accounts: usize,
     /// The tokens admitted beyond the limit, summed over the rate limit keys that this node owns.
     pub tokens_owed: u64,
 }
 
-/// Returns a grant of the whole rate and burst, as the reply to a usage report for whose account there is no room. The reporting node then
-/// counts the key as if it were alone.
+/// Returns a grant of the whole rate and burst, as the reply to a usage report for whose account
+/// there is no room. The reporting node then counts the key as if it were alone.
 fn unlimited_grant(terms: RateTerms, report: &UsageReport) -> LeaseGrant {
     let RateTerms { rate, burst, .. } = terms;
     LeaseGrant {
@@ -90,20 +97,22 @@ pub struct ShardSync {
     ledger: AccountLedger,
     owners: KeyOwners,
     incarnation: u64,
-    /// The sequence number of the last rate limit message item, such as a usage report, that this shard has sent.
+    /// The sequence number of the last rate limit message item, such as a usage report, that this
+    /// shard has sent.
     number: u32,
     last_run: Instant,
     /// Replies to other nodes, to be sent with the shard's next batch of rate limit messages.
     replies: Vec<OutgoingItem>,
-    /// Resets of rate limit keys that have to be sent to a node and confirmed by it: the node, the key and the reset's timestamp.
+    /// Resets of rate limit keys that have to be sent to a node and confirmed by it: the node, the
+    /// key and the reset's timestamp.
     resets: Vec<(LimitNode, LimitKey, u64)>,
     /// Whether the last batch of messages had more than `REPORTS_MANY` rate limit usage reports.
     is_crowded: bool,
 }
 
 impl Limiter {
-    /// Sets the number of nodes that share limits from this cluster view, so that usage is reported to other nodes at once and not only
-    /// after a shard's actor has applied the view.
+    /// Sets the number of nodes that share limits from this cluster view, so that usage is reported
+    /// to other nodes at once and not only after a shard's actor has applied the view.
     pub fn count_with(&self, view: &ClusterView, now: Instant) {
         let mut owners = KeyOwners::new(Arc::clone(&view.me), Arc::clone(&view.region));
         owners.apply_view(view, now);
@@ -122,8 +131,9 @@ impl Limiter {
 }
 
 impl ShardSync {
-    /// Creates the state with which a rate limiter shard exchanges usage with other nodes. `incarnation` orders its messages, and must be
-    /// higher than that of any earlier instance for this node and shard.
+    /// Creates the state with which a rate limiter shard exchanges usage with other nodes.
+    /// `incarnation` orders its messages, and must be higher than that of any earlier instance for
+    /// this node and shard.
     pub fn new(
         limiter: &Limiter,
         shard: usize,
@@ -194,8 +204,9 @@ impl ShardSync {
         .min()
     }
 
-    /// Applies a rate limit message from the member `from` of `region`. `begin` returns a random number from 0 to 1 for each granted lease:
-    /// the fraction of a token with which a new lease starts.
+    /// Applies a rate limit message from the member `from` of `region`. `begin` returns a random
+    /// number from 0 to 1 for each granted lease: the fraction of a token with which a new lease
+    /// starts.
     pub fn receive(
         &mut self,
         limiter: &Limiter,
@@ -278,7 +289,8 @@ impl ShardSync {
                         now,
                     );
                 }
-                // The sender sees other members than this node does, and takes it for the owner of the key, or itself.
+                // The sender sees other members than this node does, and takes it for the owner of
+                // the key, or itself.
                 ItemBody::UsageReport(..)
                 | ItemBody::LeaseGrant(_)
                 | ItemBody::LevelHint(_)
@@ -308,7 +320,8 @@ impl ShardSync {
                     header.number == REPLY_WANTED,
                     now,
                 ),
-                // Requests wait for these, so `RemoteDecisions` has already removed them from the message.
+                // Requests wait for these, so `RemoteDecisions` has already removed them from the
+                // message.
                 ItemBody::DecisionRequest(_) | ItemBody::DecisionReply(_) => {}
             }
         }
@@ -320,8 +333,8 @@ impl ShardSync {
                 && self.owners.successor_in_region(key.key) == *member
     }
 
-    /// Runs the shard's due work on shared limits, and returns the messages to send to other members. `has_link` says whether the link to a
-    /// member works.
+    /// Runs the shard's due work on shared limits, and returns the messages to send to other
+    /// members. `has_link` says whether the link to a member works.
     pub fn collect_messages(
         &mut self,
         limiter: &Limiter,
@@ -482,8 +495,8 @@ impl ShardSync {
         }
     }
 
-    /// Returns for how many rate limit keys this shard sends usage reports to the nodes that own them. It is shown in the actor's internal
-    /// state.
+    /// Returns for how many rate limit keys this shard sends usage reports to the nodes that own
+    /// them. It is shown in the actor's internal state.
     pub fn watched_keys(&self) -> usize {
         self.reporter.watched_keys()
     }
@@ -492,8 +505,8 @@ impl ShardSync {
         &self.ledger
     }
 
-    /// Returns the shared token bucket and per-node demand of a rate limit key that this node owns, with the names of the other regions in
-    /// the order of their numbers.
+    /// Returns the shared token bucket and per-node demand of a rate limit key that this node owns,
+    /// with the names of the other regions in the order of their numbers.
     pub fn account_status(
         &self,
         limit_key: &LimitKey,
@@ -569,7 +582,8 @@ impl ShardSync {
             .apply_reset(limiter, &mut self.owners, limit_key, stamp, now);
     }
 
-    /// Returns the nodes to notify when a rate limit key is reset: those that use this node's reports or grants for the key.
+    /// Returns the nodes to notify when a rate limit key is reset: those that use this node's
+    /// reports or grants for the key.
     fn reset_listeners(&mut self, key: u64) -> Vec<LimitNode> {
         let own_name = Arc::clone(self.owners.own_name());
         let owner = self.owners.owner_in_region(key);
@@ -632,7 +646,8 @@ impl ShardSync {
         }
     }
 
-    /// Sets the sender, receiver and hop limit of a message to another region, because other nodes forward it.
+    /// Sets the sender, receiver and hop limit of a message to another region, because other nodes
+    /// forward it.
     fn add_route(&self, messages: &mut OutgoingMessages, to: &Arc<str>) {
         let message = messages.entry(Arc::clone(to)).or_default();
         (message.hops_left, message.from, message.to) =

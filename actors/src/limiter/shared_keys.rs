@@ -1,5 +1,6 @@
-//! The local side of cluster-wide rate limits: when a key's usage is reported to the node that owns the key, and how that node's replies
-//! change the local token bucket. `shard_sync.rs` exchanges the messages.
+//! The local side of cluster-wide rate limits: when a key's usage is reported to the node that owns
+//! the key, and how that node's replies change the local token bucket. `shard_sync.rs` exchanges
+//! the messages.
 
 use super::{
     LimitCheck, Limiter,
@@ -22,15 +23,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A rate limit can count as low if it refills one token only after more than this many clock ticks: a fifth of a second.
+/// A rate limit can count as low if it refills one token only after more than this many clock
+/// ticks: a fifth of a second.
 const LOW_RATE_INTERVAL: u64 = TickClock::TICKS_PER_SECOND / 5;
 
-/// All nodes together may admit this part of a limit (one half) without reporting it to the key's owner.
+/// All nodes together may admit this part of a limit (one half) without reporting it to the key's
+/// owner.
 pub(super) const UNREPORTED_RATE_DIVISOR: u64 = 2;
 
 impl Limiter {
-    /// Marks a rate limit key for regular usage reports to the node that owns it. Queues a report at once if other nodes need to know of
-    /// this admission or refusal.
+    /// Marks a rate limit key for regular usage reports to the node that owns it. Queues a report
+    /// at once if other nodes need to know of this admission or refusal.
     #[inline]
     pub(super) fn request_report(
         &self,
@@ -47,8 +50,9 @@ impl Limiter {
             if nodes == 0 || !cell.is_watched() && self.report_queues.is_full(check.key) {
                 return;
             }
-            // All nodes together may admit half of a limit without reports, so that keys far below their limit cost
-            // nothing. Once the other half is used, the owner has every node report.
+            // All nodes together may admit half of a limit without reports, so that keys far below
+            // their limit cost nothing. Once the other half is used, the owner has every node
+            // report.
             if !is_low
                 && outcome.is_ok()
                 && !cell.is_watched()
@@ -78,7 +82,8 @@ impl Limiter {
         }
     }
 
-    /// Tokens of a key that all nodes together may admit at once without reporting them to the key's owner.
+    /// Tokens of a key that all nodes together may admit at once without reporting them to the
+    /// key's owner.
     pub fn unreported_max(&self, limit_key: &LimitKey) -> u64 {
         let Some(rule) = self
             .current_policy(limit_key.limit)
@@ -96,7 +101,8 @@ impl Limiter {
         }
     }
 
-    /// Returns this node's share (lease) of the cluster-wide rate limit for `key`, if one is in effect.
+    /// Returns this node's share (lease) of the cluster-wide rate limit for `key`, if one is in
+    /// effect.
     pub fn current_lease(&self, key: KeyHash, now: Instant) -> Option<Lease> {
         let cell = self.table.find(key)?;
         let lease = cell.packed_lease();
@@ -110,8 +116,8 @@ impl Limiter {
         key.limit_key(policy.state().shared().finish().hash)
     }
 
-    /// Lowers a rate limit key's local token bucket to `level` tokens, which the node that owns the key reports for the region. The key may
-    /// be new to this node.
+    /// Lowers a rate limit key's local token bucket to `level` tokens, which the node that owns the
+    /// key reports for the region. The key may be new to this node.
     pub(super) fn apply_level_hint(&self, limit_key: LimitKey, level: f64, now: Instant) {
         let Some(policy) = self.current_policy(limit_key.limit) else {
             return;
@@ -132,9 +138,9 @@ impl Limiter {
             });
     }
 
-    /// Copies the decision of the key's owner or store into the local bucket, so that this node can go on from there if
-    /// the other side stops answering. The debt counts from when the decision was `asked` for, not from when it
-    /// arrived, which would add the round trip.
+    /// Copies the decision of the key's owner or store into the local bucket, so that this node can
+    /// go on from there if the other side stops answering. The debt counts from when the decision
+    /// was `asked` for, not from when it arrived, which would add the round trip.
     pub fn apply_remote_verdict(
         &self,
         check: &LimitCheck<'_>,
@@ -177,9 +183,9 @@ impl Limiter {
         );
     }
 
-    /// Decides about a request that another node received. That node answers its caller and counts the request in its
-    /// metrics. `None` if this node has no such limit. `time_to_full` is how long the bucket takes to be full as far as the
-    /// other node knows.
+    /// Decides about a request that another node received. That node answers its caller and counts
+    /// the request in its metrics. `None` if this node has no such limit. `time_to_full` is how
+    /// long the bucket takes to be full as far as the other node knows.
     pub(super) fn decide_for_peer(
         &self,
         limit_key: LimitKey,
@@ -195,8 +201,8 @@ impl Limiter {
         };
         let time_to_full = time_to_full.min(policy.refill());
         let until = self.clock.ticks(now + time_to_full);
-        // The other node's value may be off by the time a reply takes, at most `strict.wait`. Without this tolerance
-        // each request would raise the debt.
+        // The other node's value may be off by the time a reply takes, at most `strict.wait`.
+        // Without this tolerance each request would raise the debt.
         let wait = policy.strict().map_or(Duration::ZERO, |strict| strict.wait);
         let threshold = self.clock.ticks(now + time_to_full.saturating_sub(wait));
         let now = self.clock.ticks(now);
@@ -232,7 +238,8 @@ impl Limiter {
         })
     }
 
-    /// Returns statistics on the rate limit keys whose usage is counted together with other nodes, summed over all shards.
+    /// Returns statistics on the rate limit keys whose usage is counted together with other nodes,
+    /// summed over all shards.
     pub fn shared_key_counts(&self) -> SharedKeyCounts {
         let shards = lock(&self.shard_key_counts);
         shards
@@ -251,7 +258,8 @@ impl Limiter {
     }
 }
 
-/// Whether a rate limit's rate and burst are so low that every admitted token has to be reported to other nodes.
+/// Whether a rate limit's rate and burst are so low that every admitted token has to be reported to
+/// other nodes.
 pub(super) fn is_low_rate(rule: BucketRule, nodes: u64) -> bool {
     rule.interval > LOW_RATE_INTERVAL && rule.burst < 4 * nodes.max(5)
 }

@@ -1,10 +1,12 @@
-//! Enforces concurrency limits across the cluster. It reports this node's requests in flight to the node that coordinates each key (its
-//! owner), applies the shares that owners grant, and tracks all nodes' usage of the keys that this node owns.
-//! `cluster::limits::slot_account` computes the shares.
+//! Enforces concurrency limits across the cluster. It reports this node's requests in flight to the
+//! node that coordinates each key (its owner), applies the shares that owners grant, and tracks all
+//! nodes' usage of the keys that this node owns. `cluster::limits::slot_account` computes the
+//! shares.
 //!
-//! Each key has one owner in the whole cluster. Only members that announce that they enforce concurrency limits can be owners, so a node of
-//! an earlier release, or one without such a limit, is never asked. Counters are sampled periodically, not on every change: a request that
-//! begins and ends between two samples causes no message.
+//! Each key has one owner in the whole cluster. Only members that announce that they enforce
+//! concurrency limits can be owners, so a node of an earlier release, or one without such a limit,
+//! is never asked. Counters are sampled periodically, not on every change: a request that begins
+//! and ends between two samples causes no message.
 
 mod reported_key;
 #[cfg(test)]
@@ -28,26 +30,31 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often nodes exchange the state of concurrency limits: the time between two calls of [`SlotSync::round`].
+/// How often nodes exchange the state of concurrency limits: the time between two calls of
+/// [`SlotSync::round`].
 pub const SLOT_ROUND_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The most concurrency limit keys that this node counts together with other nodes. It counts further ones alone.
+/// The most concurrency limit keys that this node counts together with other nodes. It counts
+/// further ones alone.
 const KEYS_MAX: usize = 65_536;
 
-/// The most claims on concurrency slots, one per node and key, that this node tracks as the keys' owner. Further nodes count these keys
-/// alone.
+/// The most claims on concurrency slots, one per node and key, that this node tracks as the keys'
+/// owner. Further nodes count these keys alone.
 const CLAIMS_MAX: usize = 131_072;
 
-/// The most messages about concurrency limits that may be queued for one peer. Further ones are dropped, and repeated later.
+/// The most messages about concurrency limits that may be queued for one peer. Further ones are
+/// dropped, and repeated later.
 const QUEUED_MAX: usize = 16 * ITEMS_MAX;
 
-/// How long after its latest new contact with a peer a restarted node waits to be granted its shares of concurrency limits. Meanwhile it
-/// uses only an equal part of each limit. If no peer is heard, that ends after [`PEERS_HEARD_WITHIN`].
+/// How long after its latest new contact with a peer a restarted node waits to be granted its
+/// shares of concurrency limits. Meanwhile it uses only an equal part of each limit. If no peer is
+/// heard, that ends after [`PEERS_HEARD_WITHIN`].
 const SHARES_KNOWN_WITHIN: Duration = Duration::from_secs(1);
 const PEERS_HEARD_WITHIN: Duration = Duration::from_secs(5);
 
-/// After a node has joined, no slots of a concurrency limit with the `EXACT` flag are granted for this long, unless all live nodes have
-/// announced that they take part in sharing concurrency limits.
+/// After a node has joined, no slots of a concurrency limit with the `EXACT` flag are granted for
+/// this long, unless all live nodes have announced that they take part in sharing concurrency
+/// limits.
 const GATHERED_WITHIN: Duration = Duration::from_millis(1_500);
 
 pub struct SlotSync {
@@ -60,22 +67,27 @@ pub struct SlotSync {
     members: BTreeSet<u64>,
     keys: BTreeMap<KeyHash, ReportedKey>,
     accounts: BTreeMap<KeyHash, SlotAccount>,
-    /// The concurrency limit keys and accounts that the next round of reports checks. All are checked at `repeats_at`.
+    /// The concurrency limit keys and accounts that the next round of reports checks. All are
+    /// checked at `repeats_at`.
     changing_keys: BTreeSet<KeyHash>,
     changing_accounts: BTreeSet<KeyHash>,
     repeats_at: Instant,
     claims_room: usize,
-    /// The messages about concurrency limits that have no next hop yet, each with the peer that forwarded it, if any.
+    /// The messages about concurrency limits that have no next hop yet, each with the peer that
+    /// forwarded it, if any.
     outgoing: Vec<(SlotItem, Option<Arc<str>>)>,
     queues: BTreeMap<Arc<str>, VecDeque<SlotItem>>,
-    /// How many nodes shared concurrency limits before this node restarted, and until when it expects to hear from them.
+    /// How many nodes shared concurrency limits before this node restarted, and until when it
+    /// expects to hear from them.
     expected: (u32, Instant),
-    /// How many live nodes may share concurrency limits, and until when this node waits for them to announce themselves.
+    /// How many live nodes may share concurrency limits, and until when this node waits for them to
+    /// announce themselves.
     gathering: (usize, Instant),
 }
 
 impl SlotSync {
-    /// Starts sharing concurrency limits. `remembered` is the number of other nodes that this one knew before it was started.
+    /// Starts sharing concurrency limits. `remembered` is the number of other nodes that this one
+    /// knew before it was started.
     pub fn new(limiter: &Limiter, own_name: &str, remembered: usize, now: Instant) -> Self {
         let (own_id, nodes) = (
             member_id(own_name),
@@ -101,7 +113,8 @@ impl SlotSync {
         }
     }
 
-    /// Applies the messages about concurrency limits that `peer` has sent. Those for other members are forwarded in the next round.
+    /// Applies the messages about concurrency limits that `peer` has sent. Those for other members
+    /// are forwarded in the next round.
     pub fn receive(
         &mut self,
         limiter: &Limiter,
@@ -126,8 +139,9 @@ impl SlotSync {
         }
     }
 
-    /// Runs one round of sharing concurrency limits, and returns the items to send to each peer, at most one frame of them. `has_limits` is
-    /// whether this node has a cluster-wide concurrency limit. `next_hops` gives the peers over which a member can be reached, best first.
+    /// Runs one round of sharing concurrency limits, and returns the items to send to each peer, at
+    /// most one frame of them. `has_limits` is whether this node has a cluster-wide concurrency
+    /// limit. `next_hops` gives the peers over which a member can be reached, best first.
     pub fn round(
         &mut self,
         limiter: &Limiter,
@@ -157,7 +171,8 @@ impl SlotSync {
         }
         let (nodes, until) = self.expected;
         let is_restarting = nodes > 1 && now < until;
-        // While a member is missing, grants are ignored until then, and the next one comes only when it is repeated.
+        // While a member is missing, grants are ignored until then, and the next one comes only
+        // when it is repeated.
         let granted_by = if self.members.len() < nodes as usize {
             until + 2 * REPEAT_INTERVAL
         } else {
@@ -195,8 +210,8 @@ impl SlotSync {
         self.names.get(&owner(&self.members, key))
     }
 
-    /// Returns the state from which this node, as the owner of a concurrency limit key, divides the limit among nodes. `None` if the key is
-    /// idle.
+    /// Returns the state from which this node, as the owner of a concurrency limit key, divides the
+    /// limit among nodes. `None` if the key is idle.
     pub fn account(&self, key: LimitKey) -> Option<&SlotAccount> {
         self.accounts.get(&KeyHash::from_limit_key(key))
     }
@@ -206,7 +221,8 @@ impl SlotSync {
         self.members.len()
     }
 
-    /// Updates the set of nodes that count together, and the owners of keys. Returns whether the set has changed.
+    /// Updates the set of nodes that count together, and the owners of keys. Returns whether the
+    /// set has changed.
     fn update_members(&mut self, view: &ClusterView, now: Instant) -> bool {
         if self.view_version.replace(view.version) != Some(view.version) {
             let others = view
@@ -281,7 +297,8 @@ impl SlotSync {
             let Some(account) = self.accounts.get_mut(&key) else {
                 continue;
             };
-            // A node that has not heard of all members yet may report here. A second account would hand out the places again.
+            // A node that has not heard of all members yet may report here. A second account would
+            // hand out the places again.
             if account.is_exact() && owner(&self.members, key) != self.own_id {
                 self.accounts.remove(&key);
                 continue;
@@ -333,7 +350,8 @@ impl SlotSync {
                     .record(item.from, report, &mut self.claims_room, now);
                 self.changing_accounts.insert(key);
             }
-            // The real owner may be a node that has not been heard yet, and then this grant comes from a second account.
+            // The real owner may be a node that has not been heard yet, and then this grant comes
+            // from a second account.
             SlotBody::Grant(_) if self.awaits_members(now) => {}
             SlotBody::Grant(grant)
                 if item.from == owner(&self.members, key)
@@ -347,7 +365,8 @@ impl SlotSync {
         }
     }
 
-    /// Moves each outgoing message about concurrency limits to the queue of the peer that is its next hop.
+    /// Moves each outgoing message about concurrency limits to the queue of the peer that is its
+    /// next hop.
     fn route(&mut self, next_hops: impl Fn(&Arc<str>) -> Vec<Arc<str>>) {
         let mut routes = BTreeMap::new();
         for (item, passed_by) in std::mem::take(&mut self.outgoing) {
@@ -374,7 +393,8 @@ impl SlotSync {
     }
 }
 
-/// Returns the member that owns a key, by rendezvous hashing with SplitMix64's finalizer as the score. This is part of the protocol.
+/// Returns the member that owns a key, by rendezvous hashing with SplitMix64's finalizer as the
+/// score. This is part of the protocol.
 fn owner(members: &BTreeSet<u64>, key: KeyHash) -> u64 {
     let score = |member: &u64| {
         let mixed = member ^ key.hash;

@@ -1,9 +1,10 @@
 //! Counts the requests that each key of a concurrency limit has in flight on this node.
 //!
-//! A request takes a slot (a `Slot`) with one compare-and-swap, and gives it back by dropping it. Only the first request of a key locks
-//! its shard for writing. A counter is freed once nothing refers to it, so memory use depends on the requests in flight, not on the number
-//! of keys that callers have used. `slot_sync.rs` lowers a key's maximum to this node's share of the cluster's limit. The node that owns
-//! the key computes that share in `cluster/src/limits/slot_account.rs`.
+//! A request takes a slot (a `Slot`) with one compare-and-swap, and gives it back by dropping it.
+//! Only the first request of a key locks its shard for writing. A counter is freed once nothing
+//! refers to it, so memory use depends on the requests in flight, not on the number of keys that
+//! callers have used. `slot_sync.rs` lowers a key's maximum to this node's share of the cluster's
+//! limit. The node that owns the key computes that share in `cluster/src/limits/slot_account.rs`.
 
 use super::{LimitCheck, LimitPolicy, Limiter, SHARDS, key::KeyHash, table::SHARD_BITS};
 use cluster::{
@@ -24,13 +25,16 @@ use std::{
     },
 };
 
-/// A shard frees its unused counters when it has twice as many as were in use last time, and at least this many.
+/// A shard frees its unused counters when it has twice as many as were in use last time, and at
+/// least this many.
 const PURGE_LEN_MIN: usize = 64;
 
-/// The most changed concurrency counters of one shard that wait to be reported. Further ones are queued by their next change.
+/// The most changed concurrency counters of one shard that wait to be reported. Further ones are
+/// queued by their next change.
 const CHANGED_MAX: usize = 1_024;
 
-/// The increment of [`SlotCounter::requests`] that counts one request both as admitted (upper 32 bits) and as in flight (lower 32 bits).
+/// The increment of [`SlotCounter::requests`] that counts one request both as admitted (upper 32
+/// bits) and as in flight (lower 32 bits).
 const ONE_ADMITTED_AND_HELD: u64 = (1 << 32) + 1;
 
 type ChangedCounters = Mutex<Vec<Arc<SlotCounter>>>;
@@ -49,8 +53,8 @@ pub struct SlotUsage {
 
 pub(super) struct SlotTable {
     shards: Box<[SlotShard]>,
-    /// The number of nodes by which a cluster-wide concurrency limit is divided while this node has not been granted a share for a key. It
-    /// is above 1 only right after a restart.
+    /// The number of nodes by which a cluster-wide concurrency limit is divided while this node has
+    /// not been granted a share for a key. It is above 1 only right after a restart.
     expected_nodes: AtomicU32,
 }
 
@@ -70,12 +74,13 @@ struct ShardCounters {
 #[derive(Debug)]
 pub(super) struct SlotCounter {
     pub(super) key: KeyHash,
-    /// The upper 32 bits count the requests admitted so far, and wrap around. The lower 32 bits count those in flight.
+    /// The upper 32 bits count the requests admitted so far, and wrap around. The lower 32 bits
+    /// count those in flight.
     requests: AtomicU64,
     refused: AtomicU32,
     share: AtomicU32,
-    /// The concurrency limit as of the last request. The upper 32 bits identify the limit on this node, and the lower 32 bits hold its
-    /// maximum of requests in flight and the `EXACT` flag.
+    /// The concurrency limit as of the last request. The upper 32 bits identify the limit on this
+    /// node, and the lower 32 bits hold its maximum of requests in flight and the `EXACT` flag.
     limit: AtomicU64,
     is_queued: AtomicBool,
     /// The shard's queue of changed counters; `None` if this node counts the key alone.
@@ -91,7 +96,8 @@ pub(super) struct SlotSample {
 }
 
 impl Limiter {
-    /// Takes a slot of a concurrency limit. Returns `None` if the key has none free, also in shadow mode. The check's cost is ignored.
+    /// Takes a slot of a concurrency limit. Returns `None` if the key has none free, also in shadow
+    /// mode. The check's cost is ignored.
     pub fn take_slot(&self, check: &LimitCheck<'_>) -> Option<Slot> {
         let LimitCheck { policy, key, .. } = *check;
         let counter = self.slots.counter(key, policy.is_cluster_wide());
@@ -131,7 +137,8 @@ impl Limiter {
             .is_some_and(|registered| registered.limit.concurrent.is_some())
     }
 
-    /// Returns a function that tells how many requests of a limit were in flight on this node at the time of this call. Visits every counter.
+    /// Returns a function that tells how many requests of a limit were in flight on this node at
+    /// the time of this call. Visits every counter.
     pub fn slots_held(&self) -> impl Fn(&LimitPolicy) -> u64 + use<> {
         let mut by_limit = BTreeMap::<u32, u64>::new();
         for shard in &self.slots.shards {
@@ -164,7 +171,8 @@ impl SlotTable {
         }
     }
 
-    /// Finds or creates the request counter of a concurrency limit key. It stays the key's counter as long as the result is kept.
+    /// Finds or creates the request counter of a concurrency limit key. It stays the key's counter
+    /// as long as the result is kept.
     pub(super) fn counter(&self, key: KeyHash, is_shared: bool) -> Arc<SlotCounter> {
         let shard = self.shard(key);
         if let Some(counter) = shard.read().by_key.get(&key) {
@@ -197,7 +205,8 @@ impl SlotTable {
         )
     }
 
-    /// Returns the counters of cluster-wide concurrency limits that have changed since the last call.
+    /// Returns the counters of cluster-wide concurrency limits that have changed since the last
+    /// call.
     pub(super) fn take_changed(&self) -> impl Iterator<Item = Arc<SlotCounter>> {
         let of_shard = |shard: &SlotShard| std::mem::take(&mut *lock(&shard.changed));
         self.shards
@@ -248,7 +257,8 @@ impl SlotCounter {
         }
     }
 
-    /// Returns how many requests the concurrency limit has refused for this key since the last call.
+    /// Returns how many requests the concurrency limit has refused for this key since the last
+    /// call.
     pub(super) fn take_refused(&self) -> u32 {
         self.refused.swap(0, Relaxed)
     }

@@ -1,13 +1,15 @@
-//! The table of token buckets (cells). It finds a rate limit key's bucket without a lock, uses bounded memory, and never evicts a bucket
-//! that has yet to refill.
+//! The table of token buckets (cells). It finds a rate limit key's bucket without a lock, uses
+//! bounded memory, and never evicts a bucket that has yet to refill.
 //!
-//! There are 64 shards, selected by the uppermost bits of the key. Each has an index from keys to cells and a slab that
-//! holds the cells. Both grow in pieces and never move, so lookups read them in place. Only operations that change
-//! which key has which cell take the shard's lock: [`CellTable::with_assigned_cell`] and [`CellTable::sweep`].
+//! There are 64 shards, selected by the uppermost bits of the key. Each has an index from keys to
+//! cells and a slab that holds the cells. Both grow in pieces and never move, so lookups read them
+//! in place. Only operations that change which key has which cell take the shard's lock:
+//! [`CellTable::with_assigned_cell`] and [`CellTable::sweep`].
 //!
-//! A cell is reclaimed only when its bucket is full again. Requests read the clock at slightly different times, so a bucket that is full
-//! for one may not be for another. Each shard therefore remembers the latest time of any bucket that it reclaimed, its *floor*, and no new
-//! bucket starts below it. So a key never gains tokens by losing its cell and getting a new one.
+//! A cell is reclaimed only when its bucket is full again. Requests read the clock at slightly
+//! different times, so a bucket that is full for one may not be for another. Each shard therefore
+//! remembers the latest time of any bucket that it reclaimed, its *floor*, and no new bucket starts
+//! below it. So a key never gains tokens by losing its cell and getting a new one.
 
 mod index;
 mod slab;
@@ -24,7 +26,8 @@ use std::sync::{Mutex, MutexGuard};
 
 pub(crate) const SHARD_BITS: u32 = 6;
 pub(crate) const SHARDS: usize = 1 << SHARD_BITS;
-// The overflow cells of a key are written under the lock of the key's shard, so two shards must not share one.
+// The overflow cells of a key are written under the lock of the key's shard, so two shards must not
+// share one.
 const _: () = assert!(OVERFLOW_BITS >= SHARD_BITS);
 
 /// How many token buckets an insert checks for reuse before the table's shard grows.
@@ -41,8 +44,9 @@ pub(crate) struct CellTable {
     shards: Box<[TableShard]>,
     /// The most token buckets in one shard of the table.
     shard_max: u32,
-    /// While the shard can grow, a token bucket is reused for another key only after it has been full for this many clock ticks. Otherwise
-    /// a key with one request a second would lose its bucket and get a new one each time.
+    /// While the shard can grow, a token bucket is reused for another key only after it has been
+    /// full for this many clock ticks. Otherwise a key with one request a second would lose its
+    /// bucket and get a new one each time.
     idle: u64,
 }
 
@@ -57,24 +61,29 @@ struct TableShard {
 #[repr(align(64))]
 struct CachePadded<T>(T);
 
-/// The allocation state of the token buckets in one shard of the table. It changes only under the shard's lock.
+/// The allocation state of the token buckets in one shard of the table. It changes only under the
+/// shard's lock.
 #[derive(Default)]
 struct ShardState {
-    /// The head of the free list: the id of the first unassigned token bucket plus one, or 0 if there is none.
+    /// The head of the free list: the id of the first unassigned token bucket plus one, or 0 if
+    /// there is none.
     free: u32,
     /// The number of the shard's token bucket cells that have ever been used.
     used: u32,
     /// The number of the shard's token buckets that are assigned to a rate limit key.
     keys: u32,
-    /// The id of the next token bucket to check for reuse: the hand of the clock eviction algorithm.
+    /// The id of the next token bucket to check for reuse: the hand of the clock eviction
+    /// algorithm.
     hand: u32,
     floor: u64,
 }
 
-/// The token bucket that [`CellTable::with_assigned_cell`] has chosen for a rate limit key: its own, or a shared one.
+/// The token bucket that [`CellTable::with_assigned_cell`] has chosen for a rate limit key: its
+/// own, or a shared one.
 pub(crate) enum AssignedCell<'a> {
     Own(&'a BucketCell),
-    /// One of the limit's overflow buckets, which keys share when the bucket table has no room for them.
+    /// One of the limit's overflow buckets, which keys share when the bucket table has no room for
+    /// them.
     Overflow(&'a BucketCell),
 }
 
@@ -85,7 +94,8 @@ pub struct SweepResult {
     pub scanned: usize,
     /// The number of idle token buckets that the sweep has freed for reuse.
     pub freed: usize,
-    /// Whether this step of the sweep for idle keys reached the shard's last token bucket. The next step starts at the first.
+    /// Whether this step of the sweep for idle keys reached the shard's last token bucket. The next
+    /// step starts at the first.
     pub wrapped: bool,
 }
 
@@ -96,13 +106,14 @@ pub struct LimiterMemory {
     pub keys: usize,
     /// The number of token buckets that are allocated, including unassigned ones.
     pub cells: usize,
-    /// All allocated memory, in bytes: token buckets, hash indexes (including superseded ones), directories and shared overflow buckets.
+    /// All allocated memory, in bytes: token buckets, hash indexes (including superseded ones),
+    /// directories and shared overflow buckets.
     pub bytes: usize,
 }
 
 impl CellTable {
-    /// Creates a table with room for `capacity` keys. Each shard gets its share of the cells plus six standard
-    /// deviations, because keys spread unevenly. That adds a few percent.
+    /// Creates a table with room for `capacity` keys. Each shard gets its share of the cells plus
+    /// six standard deviations, because keys spread unevenly. That adds a few percent.
     pub(crate) fn new(capacity: usize, idle: u64) -> Self {
         let share = capacity.clamp(SHARDS, CAPACITY_MAX).div_ceil(SHARDS);
         let shard_max = u32::try_from(share + 6 * share.isqrt())
@@ -115,13 +126,14 @@ impl CellTable {
         }
     }
 
-    /// Looks up the token bucket of `key` without a lock. It may miss the key while a neighbouring index entry is being moved;
-    /// `with_assigned_cell` does not.
+    /// Looks up the token bucket of `key` without a lock. It may miss the key while a neighbouring
+    /// index entry is being moved; `with_assigned_cell` does not.
     pub(crate) fn find(&self, key: KeyHash) -> Option<&BucketCell> {
         self.visit(key, |cell| cell.belongs_to(key).then_some(cell))
     }
 
-    /// Returns the token bucket of `key` like `find`, but never misses it. Waits for the shard's lock if the lock-free lookup finds none.
+    /// Returns the token bucket of `key` like `find`, but never misses it. Waits for the shard's
+    /// lock if the lock-free lookup finds none.
     pub(crate) fn find_reliably(&self, key: KeyHash) -> Option<&BucketCell> {
         self.find(key).or_else(|| {
             let _unchanged = self.shard(key).lock();
@@ -129,8 +141,8 @@ impl CellTable {
         })
     }
 
-    /// Calls `visit` with each token bucket that the hash index suggests for `key`, until it returns a value. `visit` has to check that the
-    /// bucket belongs to the key.
+    /// Calls `visit` with each token bucket that the hash index suggests for `key`, until it
+    /// returns a value. `visit` has to check that the bucket belongs to the key.
     #[inline]
     pub(crate) fn visit<'a, T>(
         &'a self,
@@ -141,8 +153,9 @@ impl CellTable {
         shard.index.find(key.hash, |id| visit(shard.slab.cell(id)))
     }
 
-    /// Calls `then` with the token bucket of `key`, and assigns one if there is none. If the table is full, that is a shared overflow
-    /// bucket. The shard stays locked, so the bucket cannot go to another key meanwhile.
+    /// Calls `then` with the token bucket of `key`, and assigns one if there is none. If the table
+    /// is full, that is a shared overflow bucket. The shard stays locked, so the bucket cannot go
+    /// to another key meanwhile.
     #[cold]
     #[inline(never)]
     pub(crate) fn with_assigned_cell<'a, T>(
@@ -162,8 +175,9 @@ impl CellTable {
             cell.raise_full_at(state.floor);
             return then(AssignedCell::Overflow(cell));
         };
-        // While the table was full, the key may have taken tokens from its overflow cell. The new cell starts with the
-        // debt of that cell, including that of other keys: too much is better than a second burst.
+        // While the table was full, the key may have taken tokens from its overflow cell. The new
+        // cell starts with the debt of that cell, including that of other keys: too much is better
+        // than a second burst.
         let shared = limit
             .existing_overflow_cell(key)
             .map_or(0, |cell| cell.bucket().full_at());
@@ -176,7 +190,8 @@ impl CellTable {
         then(AssignedCell::Own(cell))
     }
 
-    /// Frees the token buckets of idle keys in one shard. Each call visits at most 128 buckets and goes on where the last one ended.
+    /// Frees the token buckets of idle keys in one shard. Each call visits at most 128 buckets and
+    /// goes on where the last one ended.
     pub(crate) fn sweep(&self, shard: usize, now: u64) -> SweepResult {
         let shard = &self.shards[shard];
         let mut state = shard.lock();
@@ -201,7 +216,8 @@ impl CellTable {
         swept
     }
 
-    /// Calls `visit` for every token bucket that a shard has ever used, including those that are unassigned now.
+    /// Calls `visit` for every token bucket that a shard has ever used, including those that are
+    /// unassigned now.
     pub(crate) fn for_each_cell(&self, shard: usize, mut visit: impl FnMut(&BucketCell)) {
         let shard = &self.shards[shard];
         let used = shard.lock().used;
@@ -247,7 +263,8 @@ impl TableShard {
     }
 
     fn lock(&self) -> MutexGuard<'_, ShardState> {
-        // Each step under the lock leaves the shard consistent, so a panic in another thread loses at most one cell.
+        // Each step under the lock leaves the shard consistent, so a panic in another thread loses
+        // at most one cell.
         lock(&self.state.0)
     }
 
@@ -257,8 +274,9 @@ impl TableShard {
             .filter(|(hash, _)| *hash != 0)
     }
 
-    /// Finds a token bucket for a new key and returns its id. It tries, in order: a free one, an idle one near the eviction cursor, a newly
-    /// allocated one and, if the shard may not grow, any full one near the cursor.
+    /// Finds a token bucket for a new key and returns its id. It tries, in order: a free one, an
+    /// idle one near the eviction cursor, a newly allocated one and, if the shard may not grow, any
+    /// full one near the cursor.
     fn claim(&self, state: &mut ShardState, cells_max: u32, idle: u64, now: u64) -> Option<u32> {
         if state.free != 0 {
             let id = state.free - 1;
@@ -277,7 +295,8 @@ impl TableShard {
         (0..REACH_FULL).find_map(|_| self.advance(state, 0, now))
     }
 
-    /// Moves the shard's eviction cursor (the clock hand) by one cell, and reclaims that cell if its bucket has been full for `idle` ticks.
+    /// Moves the shard's eviction cursor (the clock hand) by one cell, and reclaims that cell if
+    /// its bucket has been full for `idle` ticks.
     fn advance(&self, state: &mut ShardState, idle: u64, now: u64) -> Option<u32> {
         if state.used == 0 {
             return None;
@@ -291,8 +310,8 @@ impl TableShard {
         let cell = self.slab.cell(id);
         let hash: u64 = cell.hash();
         let bucket: BucketState = cell.bucket();
-        // While the shard can grow, keys that are counted together with other nodes keep their cells, because those
-        // hold the leases.
+        // While the shard can grow, keys that are counted together with other nodes keep their
+        // cells, because those hold the leases.
         if hash == 0
             || bucket.full_at().saturating_add(idle) > now
             || idle > 0 && cell.is_watched()

@@ -85,8 +85,8 @@ fn take<'a>(policy: &'a LimitPolicy, value: &str, cost: u64) -> LimitCheck<'a> {
     }
 }
 
-/// Takes tokens of one key under `10/s` with a burst of 5. Each take is `at_ms cost`. Expected is `remaining/reset_ms`,
-/// or `!` and the milliseconds until a retry would pass.
+/// Takes tokens of one key under `10/s` with a burst of 5. Each take is `at_ms cost`. Expected is
+/// `remaining/reset_ms`, or `!` and the milliseconds until a retry would pass.
 fn check(takes: &str, expected: &str) {
     let fixture = Fixture::new(1_000);
     let policy = fixture.policy("per-client", "10/s", 5);

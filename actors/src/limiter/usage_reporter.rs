@@ -1,12 +1,12 @@
-//! Reports this node's usage of each rate limit key to the node that owns the key, and applies the share of the limit that the owner
-//! grants.
+//! Reports this node's usage of each rate limit key to the node that owns the key, and applies the
+//! share of the limit that the owner grants.
 //!
-//! A key is watched from its first report until no more requests come for it. A watched key is checked a few times a
-//! second and reported if something has changed. It is reported at once if other nodes could otherwise admit tokens
-//! that are no longer there.
+//! A key is watched from its first report until no more requests come for it. A watched key is
+//! checked a few times a second and reported if something has changed. It is reported at once if
+//! other nodes could otherwise admit tokens that are no longer there.
 //!
-//! Under a low rate limit, a single request does not indicate ongoing demand. Tracking of its key ends early, and if the request was
-//! refused, the key is not reported at all.
+//! Under a low rate limit, a single request does not indicate ongoing demand. Tracking of its key
+//! ends early, and if the request was refused, the key is not reported at all.
 
 use super::{
     Limiter,
@@ -29,36 +29,40 @@ use std::{
 
 /// The least time between two usage reports of one rate limit key.
 const URGENT_INTERVAL: Duration = Duration::from_millis(2);
-/// The least time between two usage reports of a rate limit key whose demand is above 20 tokens a second, where a few tokens make little
-/// difference.
+/// The least time between two usage reports of a rate limit key whose demand is above 20 tokens a
+/// second, where a few tokens make little difference.
 const URGENT_INTERVAL_LARGE: Duration = Duration::from_millis(10);
 /// The time between two usage reports of a rate limit key while its demand changes.
 const CHANGING_INTERVAL: Duration = Duration::from_millis(50);
-/// The time between two usage reports of a rate limit key while tokens are admitted at a steady rate.
+/// The time between two usage reports of a rate limit key while tokens are admitted at a steady
+/// rate.
 const STEADY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two usage reports of a rate limit key while its usage does not change.
 const UNCHANGED_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest time between two usage reports of a rate limit key while its demand is low, and the node that owns the key reports a bucket
-/// that is more than half full.
+/// The longest time between two usage reports of a rate limit key while its demand is low, and the
+/// node that owns the key reports a bucket that is more than half full.
 const CALM_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The longest time for which a rate limit key's only request is treated as isolated, and not as ongoing demand. With few nodes the time is
-/// shorter: their requests together stay too rare for the limit to be divided into per-node leases.
+/// The longest time for which a rate limit key's only request is treated as isolated, and not as
+/// ongoing demand. With few nodes the time is shorter: their requests together stay too rare for
+/// the limit to be divided into per-node leases.
 const SINGLE_WITHIN_MAX: Duration = Duration::from_secs(5);
 
-/// A key whose first reports have had no answer for this long may have an owner that has just died. Until gossip has noticed that, which
-/// takes at most `ORPHANED_FOR`, the key would get only one node's share of its limit.
+/// A key whose first reports have had no answer for this long may have an owner that has just died.
+/// Until gossip has noticed that, which takes at most `ORPHANED_FOR`, the key would get only one
+/// node's share of its limit.
 const ORPHANED_AFTER: Duration = Duration::from_millis(300);
 const ORPHANED_FOR: Duration = Duration::from_secs(10);
 
 /// How long the owner takes to learn that a key's demand has moved from another node to this one.
 const DEMAND_KNOWN_AFTER: Duration = Duration::from_secs(2);
 
-/// The most rate limit keys of one shard that are tracked for usage reports at the same time. Further keys are limited by their local
-/// buckets alone.
+/// The most rate limit keys of one shard that are tracked for usage reports at the same time.
+/// Further keys are limited by their local buckets alone.
 const WATCHED_MAX: usize = 1_024;
 
-/// Reports the usage of the rate limit keys in one of the [`super::SHARDS`] to the nodes that own them.
+/// Reports the usage of the rate limit keys in one of the [`super::SHARDS`] to the nodes that own
+/// them.
 #[derive(Debug)]
 pub(super) struct UsageReporter {
     shard: usize,
@@ -78,22 +82,25 @@ pub(super) struct KeyReport {
 struct WatchedKey {
     limit: u32,
     demand: DemandEstimate,
-    /// The rate limit key's count of requested tokens as of `checked_at`, the last check of its usage.
+    /// The rate limit key's count of requested tokens as of `checked_at`, the last check of its
+    /// usage.
     offered: u64,
     checked_at: Instant,
     last_report: Option<(Instant, UsageReport)>,
     watched_since: Instant,
-    /// The key's count of requested tokens when reporting began. While the count stays the same, the key has had a single request.
+    /// The key's count of requested tokens when reporting began. While the count stays the same,
+    /// the key has had a single request.
     single: Option<u64>,
-    /// The last reply of the node that owns the rate limit key: when it arrived, its sender and sequence number, and the bucket fill level
-    /// in it.
+    /// The last reply of the node that owns the rate limit key: when it arrived, its sender and
+    /// sequence number, and the bucket fill level in it.
     last_grant: Option<(Instant, ItemStamp, f32)>,
     is_orphaned: bool,
     due: Instant,
 }
 
 impl UsageReporter {
-    /// Starts a shard's usage reports. Clears the flags that a previous instance has set, so that the next requests mark their keys again.
+    /// Starts a shard's usage reports. Clears the flags that a previous instance has set, so that
+    /// the next requests mark their keys again.
     pub(super) fn new(limiter: &Limiter, shard: usize) -> Self {
         limiter
             .table
@@ -109,7 +116,8 @@ impl UsageReporter {
         self.keys.len()
     }
 
-    /// Counts the rate limit keys whose owning node has not answered usage reports for [`REPORT_TIMEOUT`].
+    /// Counts the rate limit keys whose owning node has not answered usage reports for
+    /// [`REPORT_TIMEOUT`].
     pub(super) fn unanswered_keys(&self, now: Instant) -> usize {
         self.keys
             .values()
@@ -124,13 +132,15 @@ impl UsageReporter {
             .is_some_and(|watch| watch.is_orphaned && now < watch.watched_since + ORPHANED_FOR)
     }
 
-    /// Returns when the usage of a rate limit key has to be checked next, unless a request triggers a report earlier.
+    /// Returns when the usage of a rate limit key has to be checked next, unless a request triggers
+    /// a report earlier.
     pub(super) fn due(&self) -> Option<Instant> {
         self.due.first().map(|(due, _)| *due)
     }
 
-    /// Checks every rate limit key that is due or that a request has queued, and returns the usage reports to send. `alone` is the fraction
-    /// of a limit that this node uses for keys whose owning node never answered.
+    /// Checks every rate limit key that is due or that a request has queued, and returns the usage
+    /// reports to send. `alone` is the fraction of a limit that this node uses for keys whose
+    /// owning node never answered.
     pub(super) fn collect_reports(
         &mut self,
         limiter: &Limiter,
@@ -160,8 +170,9 @@ impl UsageReporter {
         reports
     }
 
-    /// Applies the share of a rate limit (a lease) that the node owning the key has granted. A lease that was not in effect before starts
-    /// with the fraction `begin` of a token. That value is random, so that not all nodes admit their first request at the same time.
+    /// Applies the share of a rate limit (a lease) that the node owning the key has granted. A
+    /// lease that was not in effect before starts with the fraction `begin` of a token. That value
+    /// is random, so that not all nodes admit their first request at the same time.
     pub(super) fn apply_grant(
         &mut self,
         limiter: &Limiter,
@@ -173,7 +184,8 @@ impl UsageReporter {
     ) {
         let key = KeyHash::from_limit_key(limit_key);
         let Some(watch) = self.keys.get_mut(&key) else {
-            // The owner may not have this node's last report yet. It then sends a low level only in this grant, and in no hint.
+            // The owner may not have this node's last report yet. It then sends a low level only in
+            // this grant, and in no hint.
             let level = f64::from(grant.level);
             let is_low = limiter
                 .configured_terms(limit_key.limit)
@@ -203,8 +215,8 @@ impl UsageReporter {
         if grant.is_binding {
             cell.set_lease(PackedLease::new(grant.lease, ticks), begin, ticks);
             if grant.lease.portion > 0.0 && 2.0 * f64::from(grant.level) < -(rule.burst as f64) {
-                // A portion does not limit a key whose requests come in bursts. Such a key waits until its debt is
-                // paid.
+                // A portion does not limit a key whose requests come in bursts. Such a key waits
+                // until its debt is paid.
                 cell.raise_full_at(
                     ticks.saturating_add(rule.debt_for(grant.level.into(), carries_debt)),
                 );
@@ -226,8 +238,8 @@ impl UsageReporter {
         }
     }
 
-    /// Stops reporting the usage of a rate limit key that was reset. The node that owns the key would otherwise keep reserving tokens for
-    /// the demand from before the reset.
+    /// Stops reporting the usage of a rate limit key that was reset. The node that owns the key
+    /// would otherwise keep reserving tokens for the demand from before the reset.
     pub(super) fn forget(&mut self, limiter: &Limiter, key: KeyHash) {
         let Some(watch) = self.keys.remove(&key) else {
             return;
@@ -292,7 +304,8 @@ impl UsageReporter {
         self.due.insert((now, key));
     }
 
-    /// Adds a usage report for a rate limit key if one is due. Returns when to check the key again, or `None` if it is no longer tracked.
+    /// Adds a usage report for a rate limit key if one is due. Returns when to check the key again,
+    /// or `None` if it is no longer tracked.
     fn check_key(
         &mut self,
         limiter: &Limiter,
@@ -381,7 +394,8 @@ impl UsageReporter {
             Duration::try_from_secs_f64(rule.burst as f64 * alone / f64::from(demand) / 4.0)
                 .unwrap_or(CALM_INTERVAL);
         let rest = quarter.clamp(STEADY_INTERVAL, CALM_INTERVAL);
-        // The demand is so low that it fits into the unreported share, and the owner knows all earlier usage.
+        // The demand is so low that it fits into the unreported share, and the owner knows all
+        // earlier usage.
         let answered = watch.last_grant.is_some_and(|(granted_at, ..)| {
             watch
                 .last_report
@@ -421,7 +435,8 @@ impl UsageReporter {
                     last_report.demand == 0.0 && last_report.admitted == report.admitted
                 })
         {
-            // The lease would never be removed later. Tokens that other nodes may still admit are part of the level.
+            // The lease would never be removed later. Tokens that other nodes may still admit are
+            // part of the level.
             cell.set_lease(PackedLease::NONE, 0.0, ticks);
             if held > 0.0
                 && let Some((at, _, level)) = watch.last_grant
@@ -450,7 +465,8 @@ impl UsageReporter {
 }
 
 impl WatchedKey {
-    /// Whether the owner has stopped answering before it has fitted a lease to the key's demand at this node.
+    /// Whether the owner has stopped answering before it has fitted a lease to the key's demand at
+    /// this node.
     fn has_lost_owner_early(&self, now: Instant) -> bool {
         match self.last_grant {
             None => now >= self.watched_since + ORPHANED_AFTER,
@@ -470,8 +486,9 @@ impl WatchedKey {
                     + REPORT_TIMEOUT
     }
 
-    /// Sets this node's share (lease) of a rate limit key whose owning node does not answer: the rate of the last lease, or else the
-    /// fraction `alone` of the limit. With `partitioned = "local"` there is no lease, and the node's own bucket alone limits the key.
+    /// Sets this node's share (lease) of a rate limit key whose owning node does not answer: the
+    /// rate of the last lease, or else the fraction `alone` of the limit. With
+    /// `partitioned = "local"` there is no lease, and the node's own bucket alone limits the key.
     fn limit_without_owner(
         &self,
         cell: &BucketCell,
@@ -509,11 +526,14 @@ struct DemandEstimate {
 
 /// The time constant of the fast moving average of a rate limit key's demand, in seconds.
 const FAST: f32 = 0.06;
-/// The shortest time constant of the slow moving average of a rate limit key's demand, in seconds. It applies at high demand.
+/// The shortest time constant of the slow moving average of a rate limit key's demand, in seconds.
+/// It applies at high demand.
 const SLOW_MIN: f32 = 0.3;
-/// The longest time constant of the slow moving average of a rate limit key's demand, in seconds. It applies at low demand.
+/// The longest time constant of the slow moving average of a rate limit key's demand, in seconds.
+/// It applies at low demand.
 const SLOW_MAX: f32 = 3.0;
-/// With fewer requests than this within [`FAST`] seconds, a sudden change in a rate limit key's demand is treated as noise.
+/// With fewer requests than this within [`FAST`] seconds, a sudden change in a rate limit key's
+/// demand is treated as noise.
 const SAMPLES_MIN: f32 = 3.0;
 
 impl DemandEstimate {

@@ -1,37 +1,42 @@
-//! Tracks the baseline latency of each route of a service under normal load. Latency is compared by route, so that more requests for a slow
-//! route are not mistaken for overload.
+//! Tracks the baseline latency of each route of a service under normal load. Latency is compared by
+//! route, so that more requests for a slow route are not mistaken for overload.
 
 use super::window::{Measurement, Window, approach};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The most routes whose baseline latency is kept. Beyond that, the least recently used ones are dropped.
+/// The most routes whose baseline latency is kept. Beyond that, the least recently used ones are
+/// dropped.
 const ROUTES_MAX: usize = 16_384;
 
-/// The seconds over which a route's baseline latency follows higher latencies. It rises slowly, so that a growing queue is seen.
+/// The seconds over which a route's baseline latency follows higher latencies. It rises slowly, so
+/// that a growing queue is seen.
 const RISE: f64 = 60.0;
-/// The time constant, in seconds, with which a route's baseline latency moves down towards lower measured latencies.
+/// The time constant, in seconds, with which a route's baseline latency moves down towards lower
+/// measured latencies.
 const FALL: f64 = 15.0;
 
-/// The cap on the sample count of a route's baseline latency, so that each request has a weight of at least one in this many in the
-/// average.
+/// The cap on the sample count of a route's baseline latency, so that each request has a weight of
+/// at least one in this many in the average.
 const SAMPLES_MAX: f64 = 10_000.0;
 
-/// The cap on the sample count of each route's baseline latency after the whole service has changed speed, so that new samples correct it
-/// quickly.
+/// The cap on the sample count of each route's baseline latency after the whole service has changed
+/// speed, so that new samples correct it quickly.
 const SAMPLES_SCALED: f64 = 50.0;
 
-/// The least queueing delay, in seconds, that counts as overload, however fast the service is otherwise.
+/// The least queueing delay, in seconds, that counts as overload, however fast the service is
+/// otherwise.
 const WAIT_MIN: f64 = 0.020;
 
-/// A route counts as long polling if its baseline latency is at least this, and at least `LONG_POLL_FACTOR` times what is typical of its
-/// service.
+/// A route counts as long polling if its baseline latency is at least this, and at least
+/// `LONG_POLL_FACTOR` times what is typical of its service.
 pub(super) const LONG_POLL: Duration = Duration::from_secs(5);
 const LONG_POLL_FACTOR: f64 = 20.0;
 
 #[derive(Debug, Default)]
 pub(super) struct Baseline {
     routes: BTreeMap<u64, RouteBase>,
-    /// The number of baseline updates so far, used to find the routes that have been unused longest.
+    /// The number of baseline updates so far, used to find the routes that have been unused
+    /// longest.
     round: u64,
 }
 
@@ -44,8 +49,9 @@ struct RouteBase {
 }
 
 impl Baseline {
-    /// Compares a measurement window with the routes' baseline latencies. `latency` is the configured latency, in seconds, up to which the
-    /// service never counts as slow. `None` if no route with a baseline has a sample.
+    /// Compares a measurement window with the routes' baseline latencies. `latency` is the
+    /// configured latency, in seconds, up to which the service never counts as slow. `None` if no
+    /// route with a baseline has a sample.
     pub(super) fn measure(&self, window: &Window, latency: Option<f64>) -> Option<Measurement> {
         let known: Vec<_> = window
             .routes
@@ -83,8 +89,8 @@ impl Baseline {
         })
     }
 
-    /// Gives new routes a first baseline latency: their latency in this window, divided by how much slower than usual the service is.
-    /// Returns whether there were any.
+    /// Gives new routes a first baseline latency: their latency in this window, divided by how much
+    /// slower than usual the service is. Returns whether there were any.
     pub(super) fn add_new_routes(&mut self, window: &Window, slowdown: f64) -> bool {
         self.round += 1;
         let before = self.routes.len();
@@ -101,7 +107,8 @@ impl Baseline {
         has_added
     }
 
-    /// Updates the routes' baseline latencies from a measurement window in which the service was not overloaded.
+    /// Updates the routes' baseline latencies from a measurement window in which the service was
+    /// not overloaded.
     pub(super) fn learn(&mut self, window: &Window) {
         for (route, (count, sum)) in &window.routes {
             let Some(base) = self.routes.get_mut(route) else {
@@ -120,8 +127,8 @@ impl Baseline {
         }
     }
 
-    /// Multiplies the baseline latencies of all routes by `factor`, when the whole service has changed speed. Later samples correct each
-    /// route.
+    /// Multiplies the baseline latencies of all routes by `factor`, when the whole service has
+    /// changed speed. Later samples correct each route.
     pub(super) fn scale(&mut self, factor: f64) {
         for base in self.routes.values_mut() {
             (base.seconds, base.samples) = (
@@ -131,7 +138,8 @@ impl Baseline {
         }
     }
 
-    /// Sets the baseline latencies that another node has learned, given as route id and microseconds.
+    /// Sets the baseline latencies that another node has learned, given as route id and
+    /// microseconds.
     pub(super) fn adopt(&mut self, bases: &[(u64, u32)]) {
         self.round += 1;
         for (route, micros) in bases {

@@ -1,9 +1,11 @@
 //! Decides whether a service is overloaded, from the load reports of a region's nodes.
 //!
-//! High latency alone does not mean overload: a service that has merely become slower still answers all requests, only later. A service is
-//! overloaded if it is slow, has more requests in flight than its usual latency explains, and one of these conditions holds:
+//! High latency alone does not mean overload: a service that has merely become slower still answers
+//! all requests, only later. A service is overloaded if it is slow, has more requests in flight
+//! than its usual latency explains, and one of these conditions holds:
 //!
-//! - It answers fewer requests than it receives, and no more than before, while its latency keeps rising.
+//! - It answers fewer requests than it receives, and no more than before, while its latency keeps
+//!   rising.
 //! - It receives far more requests than usual, or many requests of background importance.
 //! - It was overloaded recently, or its latency is above the configured `latency`.
 
@@ -17,18 +19,20 @@ use cluster::load::{COHORTS, LoadDecision, LoadLimit, LoadReport, ROUTES_MAX};
 use config::{LimitMode, OverloadPolicy, unix_seconds};
 use std::time::{Duration, SystemTime};
 
-/// The averaging period, in seconds, for the usual request rate and for the number of requests in flight that give no latency sample, such
-/// as long polls.
+/// The averaging period, in seconds, for the usual request rate and for the number of requests in
+/// flight that give no latency sample, such as long polls.
 const USUAL_SECONDS: f64 = 5.0;
 
 /// The factor by which a service's request rate has to exceed its usual rate to count as a spike.
 const SPIKE_FACTOR: f64 = 1.5;
 
-/// The share of background requests above which a service may be getting the backlog of a message queue. A backlog fills a service without
-/// a higher rate, because each delivery waits for the one before.
+/// The share of background requests above which a service may be getting the backlog of a message
+/// queue. A backlog fills a service without a higher rate, because each delivery waits for the one
+/// before.
 const BACKLOG_SHARE: f64 = 0.1;
 
-/// The most windows over which the request rate is averaged to detect a spike while the service is slow.
+/// The most windows over which the request rate is averaged to detect a spike while the service is
+/// slow.
 const SPIKE_WINDOWS: usize = 8;
 
 /// The seconds without overload that are needed before a service's usual load counts as known.
@@ -37,35 +41,39 @@ const CALM_KNOWN: f64 = 2.0;
 /// The requests without overload that are needed before a service's usual latency counts as known.
 const CALM_SAMPLES: f64 = 100.0;
 
-/// If a service's latency stays high without overload for this many seconds, and for ten times that latency, the service is assumed to have
-/// become slower.
+/// If a service's latency stays high without overload for this many seconds, and for ten times that
+/// latency, the service is assumed to have become slower.
 const SLOWER_AFTER: f64 = 10.0;
 
-/// The most measurement windows that are kept while a service's latency is high but it is not yet considered overloaded.
+/// The most measurement windows that are kept while a service's latency is high but it is not yet
+/// considered overloaded.
 const SLOW_WINDOWS_MAX: usize = 1_000;
 
-/// A service's overload counts as ended after at least this many seconds without a queue at the service and without a refused request.
+/// A service's overload counts as ended after at least this many seconds without a queue at the
+/// service and without a refused request.
 const OVER_AFTER: f64 = 2.0;
 
-/// For a service with a low capacity, an overload ends only after it has had no queue for the time that it needs to answer this many
-/// requests. That time is capped at `OVER_AFTER_MAX` seconds.
+/// For a service with a low capacity, an overload ends only after it has had no queue for the time
+/// that it needs to answer this many requests. That time is capped at `OVER_AFTER_MAX` seconds.
 const OVER_SAMPLES: f64 = 100.0;
 const OVER_AFTER_MAX: f64 = 10.0;
 
 /// For this many seconds after an overload, a queue counts as overload without further evidence.
 const WARY_FOR: f64 = 60.0;
 
-/// The fewest requests in flight, at its usual latency, for a service to count as busy. Below that it is mostly idle, so a higher latency
-/// comes from different requests and not from a queue.
+/// The fewest requests in flight, at its usual latency, for a service to count as busy. Below that
+/// it is mostly idle, so a higher latency comes from different requests and not from a queue.
 const BUSY_MIN: f64 = 0.3;
 
-/// When load shedding is not enforced, a service that has been overloaded for this many seconds is assumed to have merely become slower.
-/// Without shedding, the measurements cannot tell the two apart.
+/// When load shedding is not enforced, a service that has been overloaded for this many seconds is
+/// assumed to have merely become slower. Without shedding, the measurements cannot tell the two
+/// apart.
 const UNENFORCED_MAX: f64 = 300.0;
 
 /// How long load shedding refuses the same cohorts (groups of callers) first.
 const TURN: Duration = Duration::from_secs(60);
-/// By how many cohorts (groups of callers) the shedding order rotates after each `TURN`: a little over half of them.
+/// By how many cohorts (groups of callers) the shedding order rotates after each `TURN`: a little
+/// over half of them.
 const TURN_COHORTS: u64 = 79;
 
 /// Detects whether one service is overloaded, and decides how much of its load to shed.
@@ -82,27 +90,33 @@ pub(super) struct Controller {
     /// For how many seconds the service has been observed under normal load.
     calm_seconds: f64,
     usual_given_up: f64,
-    /// The seconds left of [`WARY_FOR`], the time after an overload in which any queue counts as a new overload.
+    /// The seconds left of [`WARY_FOR`], the time after an overload in which any queue counts as a
+    /// new overload.
     wary_for: f64,
     /// The average number of requests in flight that give no latency sample, such as long polls.
     standing: f64,
     /// The requests per second that load shedding has let pass.
     passed: f64,
-    /// The requests per second that were sent to the service, having passed both load shedding and limits.
+    /// The requests per second that were sent to the service, having passed both load shedding and
+    /// limits.
     started: f64,
-    /// The measurements since the service became slow. They are collected while it is not yet considered overloaded.
+    /// The measurements since the service became slow. They are collected while it is not yet
+    /// considered overloaded.
     slow: Vec<Measurement>,
-    /// The latency samples, by route, of all measurement windows since the service's latency became high.
+    /// The latency samples, by route, of all measurement windows since the service's latency became
+    /// high.
     slow_samples: Window,
     limiting: Option<Limiting>,
 }
 
-/// The input of one periodic overload decision: the latest load report of each node, and the time since the last decision.
+/// The input of one periodic overload decision: the latest load report of each node, and the time
+/// since the last decision.
 pub(super) struct Tick<'a> {
     pub(super) reports: &'a [&'a LoadReport],
     pub(super) seconds: f64,
     pub(super) wall: SystemTime,
-    /// The number of nodes that the overload decision applies to, including those that sent no load report.
+    /// The number of nodes that the overload decision applies to, including those that sent no load
+    /// report.
     pub(super) nodes: u32,
     pub(super) policy: Option<OverloadPolicy>,
 }
@@ -170,7 +184,8 @@ impl Controller {
         }
     }
 
-    /// Copies the state from another node's overload decision, so that this node can continue if that node falls silent.
+    /// Copies the state from another node's overload decision, so that this node can continue if
+    /// that node falls silent.
     pub(super) fn follow(&mut self, decision: &LoadDecision) {
         self.baseline.adopt(&decision.bases);
         let standing = f64::from(decision.standing);
@@ -192,7 +207,8 @@ impl Controller {
         };
     }
 
-    /// Scales the usual load to a new number of nodes, assuming that each node has had the same share.
+    /// Scales the usual load to a new number of nodes, assuming that each node has had the same
+    /// share.
     fn set_nodes(&mut self, nodes: u32) {
         let before = std::mem::replace(&mut self.nodes, nodes);
         if before != 0 && before != nodes {
@@ -248,7 +264,8 @@ impl Controller {
                     .take_if(|limiting| limiting.age > UNENFORCED_MAX)
                     .map(|_| seen.latency / seen.base)
             }
-            // The first answers are the quick ones, so what follows them is usual unless requests pile up.
+            // The first answers are the quick ones, so what follows them is usual unless requests
+            // pile up.
             None if self.calm_seconds < CALM_KNOWN && written.is_none() && !seen.is_growing() => {
                 return self.learn(window, &seen);
             }
@@ -262,7 +279,8 @@ impl Controller {
     }
 
     fn learn(&mut self, window: &Window, seen: &Measurement) {
-        // A slow time that has passed by itself is a part of what is usual. Some answers are slow by nature.
+        // A slow time that has passed by itself is a part of what is usual. Some answers are slow
+        // by nature.
         if !std::mem::take(&mut self.slow).is_empty() {
             self.baseline.learn(&self.slow_samples);
         }
@@ -295,8 +313,9 @@ impl Controller {
         self.standing = self.standing.max(0.0);
     }
 
-    /// Evaluates a measurement window with high latency, and starts load shedding if the service is overloaded. If it has merely become
-    /// slower, returns its latency divided by the baseline latency.
+    /// Evaluates a measurement window with high latency, and starts load shedding if the service is
+    /// overloaded. If it has merely become slower, returns its latency divided by the baseline
+    /// latency.
     fn judge_slow(
         &mut self,
         window: &Window,
@@ -338,7 +357,8 @@ impl Controller {
         seen.started > (SPIKE_FACTOR * usual).max(usual + 4.0 * usual.sqrt())
     }
 
-    /// Whether requests are queueing at the service: more are in flight than an acceptable latency and random variation can explain.
+    /// Whether requests are queueing at the service: more are in flight than an acceptable latency
+    /// and random variation can explain.
     fn has_queue(&self, in_flight: f64) -> bool {
         let seen = &self.seen;
         let throughput = if seen.samples > 0.0 {
@@ -358,7 +378,8 @@ impl Controller {
                 .is_some_and(Limiting::has_unseen_queue);
         let limiting = self.limiting.as_mut()?;
         let allowed = if is_enforced(tick.policy) {
-            // Critical requests do not wait for the queue to shrink, unless they are too many by themselves.
+            // Critical requests do not wait for the queue to shrink, unless they are too many by
+            // themselves.
             let (critical, lasting) = self.arrivals.critical();
             let least = if lasting <= limiting.answered_max() {
                 1.01 * critical
@@ -436,8 +457,9 @@ fn halves(windows: &[Measurement]) -> (Measurement, Measurement) {
     (sum(first), sum(second))
 }
 
-/// Whether the queue of a service with high latency keeps growing, judged by comparing the earlier and later half of the measurements in
-/// `slow`. A service that has merely become slower would show rising throughput instead.
+/// Whether the queue of a service with high latency keeps growing, judged by comparing the earlier
+/// and later half of the measurements in `slow`. A service that has merely become slower would show
+/// rising throughput instead.
 fn is_falling_behind(slow: &[Measurement]) -> bool {
     let (first, second) = halves(slow);
     first.seconds + second.seconds >= 0.75

@@ -1,23 +1,27 @@
 //! Estimates the capacity of an overloaded service, and limits its load to that capacity.
 //!
-//! While requests are queueing at a service, its response rate equals its capacity. Capacity times the target latency gives the target
-//! number of requests in flight. Requests are admitted at the response rate, adjusted up or down to bring the number in flight to that
-//! target.
+//! While requests are queueing at a service, its response rate equals its capacity. Capacity times
+//! the target latency gives the target number of requests in flight. Requests are admitted at the
+//! response rate, adjusted up or down to bring the number in flight to that target.
 
 use super::window::{Measurement, approach};
 use cluster::load::LoadLimit;
 
-/// The least time, in seconds, over which load shedding brings a service's number of requests in flight to its target.
+/// The least time, in seconds, over which load shedding brings a service's number of requests in
+/// flight to its target.
 const CORRECTION: f64 = 0.4;
 
-/// For a service with a low capacity, a correction of its number of requests in flight is spread over the time for this many requests.
-/// Otherwise each request would change which callers are refused.
+/// For a service with a low capacity, a correction of its number of requests in flight is spread
+/// over the time for this many requests. Otherwise each request would change which callers are
+/// refused.
 const CORRECTION_SAMPLES: f64 = 20.0;
 
-/// How far the share of abandoned requests may exceed the usual share before the service is assumed to have a queue of them.
+/// How far the share of abandoned requests may exceed the usual share before the service is assumed
+/// to have a queue of them.
 const GIVEN_UP_MAX: f64 = 0.15;
 
-/// The share of its estimated capacity that a service loses per second while it has a queue of abandoned requests.
+/// The share of its estimated capacity that a service loses per second while it has a queue of
+/// abandoned requests.
 const UNSEEN_QUEUE_LOSS: f64 = 0.1;
 
 /// The time constant, in seconds, with which that queue shrinks while the service gets no requests.
@@ -26,47 +30,54 @@ const UNSEEN_QUEUE_LASTS: f64 = 5.0;
 /// An overloaded service's estimated capacity is a moving average over about this many requests.
 const CAPACITY_SAMPLES: f64 = 80.0;
 
-/// The factor by which a service's estimated capacity grows after a window in which it has answered all admitted requests without a queue.
+/// The factor by which a service's estimated capacity grows after a window in which it has answered
+/// all admitted requests without a queue.
 const GROWTH: f64 = 1.1;
 
-/// While an overloaded service's latency is not above the overload threshold, its estimated capacity stays at least this share of its
-/// highest recent response rate.
+/// While an overloaded service's latency is not above the overload threshold, its estimated
+/// capacity stays at least this share of its highest recent response rate.
 const SHARE_KEPT: f64 = 0.65;
 
 /// The time constant, in seconds, with which a service's highest recent response rate decays.
 const FORGET: f64 = 20.0;
 
-/// The seconds between two trials that halve the requests in flight to see whether the service gets faster.
+/// The seconds between two trials that halve the requests in flight to see whether the service gets
+/// faster.
 const TRY_INTERVAL: f64 = 30.0;
 
-/// The seconds until the first test that halves a service's requests in flight to see whether it responds faster, if its baseline latency
-/// may have been learned during overload.
+/// The seconds until the first test that halves a service's requests in flight to see whether it
+/// responds faster, if its baseline latency may have been learned during overload.
 const TRY_SOON: f64 = 1.5;
 
-/// For this many seconds, nodes that no longer report may still be sending requests to the service from across a partition.
+/// For this many seconds, nodes that no longer report may still be sending requests to the service
+/// from across a partition.
 const UNHEARD_FOR: f64 = 300.0;
 
-/// The number of latency samples that are collected before an overloaded service's baseline latency is revised.
+/// The number of latency samples that are collected before an overloaded service's baseline latency
+/// is revised.
 const EVIDENCE_SAMPLES: f64 = 40.0;
 
 #[derive(Debug)]
 pub(super) struct Limiting {
     /// The estimated capacity of the service, in requests per second.
     capacity: f64,
-    /// The target latency in seconds. Multiplied by `capacity`, it gives the number of requests to keep in flight.
+    /// The target latency in seconds. Multiplied by `capacity`, it gives the number of requests to
+    /// keep in flight.
     target: f64,
     /// The most requests per second that the service has answered lately.
     answered_max: f64,
-    /// Seconds until the limit of requests in flight is halved for a moment, to test whether the service then responds faster. It is zero
-    /// or negative during that test.
+    /// Seconds until the limit of requests in flight is halved for a moment, to test whether the
+    /// service then responds faster. It is zero or negative during that test.
     until_try: f64,
-    /// The latency measurements summed over the current test at half the load, or since the service's latency has been above its target.
+    /// The latency measurements summed over the current test at half the load, or since the
+    /// service's latency has been above its target.
     evidence: Measurement,
     /// The share of requests that were abandoned in the last measurement window.
     given_up: f64,
     /// The share of requests that are abandoned when the service has no queue.
     usual_given_up: f64,
-    /// The seconds left of [`UNHEARD_FOR`], in which nodes across a partition may still be sending requests to the service.
+    /// The seconds left of [`UNHEARD_FOR`], in which nodes across a partition may still be sending
+    /// requests to the service.
     unheard_for: f64,
     /// Seconds since the overload began.
     pub(super) age: f64,
@@ -75,7 +86,8 @@ pub(super) struct Limiting {
 }
 
 impl Limiting {
-    /// Starts load shedding for an overloaded service. `is_base_known` says whether its baseline latency was measured before the overload.
+    /// Starts load shedding for an overloaded service. `is_base_known` says whether its baseline
+    /// latency was measured before the overload.
     pub(super) fn begin(
         seen: &Measurement,
         usual_rate: f64,
@@ -108,7 +120,8 @@ impl Limiting {
         }
     }
 
-    /// Takes over load shedding for an overloaded service, with the capacity that another node has estimated.
+    /// Takes over load shedding for an overloaded service, with the capacity that another node has
+    /// estimated.
     pub(super) fn resume(limit: &LoadLimit, standing: f64) -> Self {
         let capacity = f64::from(limit.capacity).max(0.1);
         Self::new(
@@ -132,7 +145,8 @@ impl Limiting {
         }
     }
 
-    /// Scales the service's estimated capacity by `factor`, when the number of nodes that share overload decisions has changed.
+    /// Scales the service's estimated capacity by `factor`, when the number of nodes that share
+    /// overload decisions has changed.
     pub(super) fn scale(&mut self, factor: f64) {
         self.capacity *= factor;
         self.answered_max *= factor;
@@ -146,12 +160,14 @@ impl Limiting {
         self.capacity
     }
 
-    /// Returns how many requests the service should have in flight, in addition to standing ones such as long polls.
+    /// Returns how many requests the service should have in flight, in addition to standing ones
+    /// such as long polls.
     pub(super) fn in_flight(&self) -> f64 {
         (self.capacity * self.target * if self.is_trying() { 0.5 } else { 1.0 }).max(1.0)
     }
 
-    /// Returns the requests per second that may be sent to the overloaded service while it has `in_flight` requests in flight.
+    /// Returns the requests per second that may be sent to the overloaded service while it has
+    /// `in_flight` requests in flight.
     pub(super) fn allowed(&self, in_flight: f64) -> f64 {
         let within = CORRECTION
             .max(self.target)
@@ -165,13 +181,14 @@ impl Limiting {
         }
     }
 
-    /// Whether so many requests were abandoned that the service is assumed to still have them queued, although they no longer count as in
-    /// flight.
+    /// Whether so many requests were abandoned that the service is assumed to still have them
+    /// queued, although they no longer count as in flight.
     pub(super) fn has_unseen_queue(&self) -> bool {
         self.given_up > self.usual_given_up + GIVEN_UP_MAX
     }
 
-    /// Counts a time without requests. It gives no measurement, and the service works off the abandoned ones meanwhile.
+    /// Counts a time without requests. It gives no measurement, and the service works off the
+    /// abandoned ones meanwhile.
     pub(super) fn rest(&mut self, seconds: f64) {
         approach(&mut self.given_up, 0.0, seconds / UNSEEN_QUEUE_LASTS);
     }
@@ -180,8 +197,9 @@ impl Limiting {
         self.answered_max.max(self.capacity)
     }
 
-    /// Updates the estimates from a measurement window with load shedding in effect. Returns the factor by which to correct the baseline
-    /// latency, if the service's latency without a queue has turned out to differ from it.
+    /// Updates the estimates from a measurement window with load shedding in effect. Returns the
+    /// factor by which to correct the baseline latency, if the service's latency without a queue
+    /// has turned out to differ from it.
     pub(super) fn update(&mut self, seen: &Measurement) -> Option<f64> {
         let was_trying = self.is_trying();
         self.until_try -= seen.seconds;
@@ -203,7 +221,8 @@ impl Limiting {
         let answered = seen.answered();
         self.target = target(seen);
         if self.has_unseen_queue() {
-            // What it answers now is less than what it can. The queue may have come from too high a capacity, though.
+            // What it answers now is less than what it can. The queue may have come from too high a
+            // capacity, though.
             self.capacity *= 1.0 - UNSEEN_QUEUE_LOSS * seen.seconds;
         } else if seen.latency > seen.base + 0.3 * (seen.target - seen.base) {
             approach(
@@ -211,7 +230,8 @@ impl Limiting {
                 answered,
                 seen.ended / (seen.ended + CAPACITY_SAMPLES) + seen.seconds / 10.0,
             );
-            // Nodes beyond a cut may fill the service. A side that gave way without end would leave it all to them.
+            // Nodes beyond a cut may fill the service. A side that gave way without end would leave
+            // it all to them.
             if !seen.is_slow() {
                 self.capacity = self.capacity.max(SHARE_KEPT * self.answered_max);
             }
@@ -222,9 +242,10 @@ impl Limiting {
         self.answered_max = self.answered_max.max(self.capacity.min(answered));
     }
 
-    /// Detects that a service under load shedding has merely become slower, so that refusing more would not help, and returns its latency
-    /// divided by the baseline. Such a service answers all that it gets, far less than it did, and is still above its target latency. A
-    /// service with a queue would answer as much as before until the queue is gone.
+    /// Detects that a service under load shedding has merely become slower, so that refusing more
+    /// would not help, and returns its latency divided by the baseline. Such a service answers all
+    /// that it gets, far less than it did, and is still above its target latency. A service with a
+    /// queue would answer as much as before until the queue is gone.
     fn find_slower(&mut self, seen: &Measurement) -> Option<f64> {
         let is_level = |seen: &Measurement, by: f64| {
             (seen.ended - seen.started).abs()
@@ -268,8 +289,9 @@ impl Limiting {
         self.until_try <= 0.0
     }
 
-    /// Evaluates a test in which the service's requests in flight are halved. If responses are then faster than the baseline latency, the
-    /// baseline included queueing time, and the factor that corrects it is returned.
+    /// Evaluates a test in which the service's requests in flight are halved. If responses are then
+    /// faster than the baseline latency, the baseline included queueing time, and the factor that
+    /// corrects it is returned.
     fn try_half(&mut self, seen: &Measurement) -> Option<f64> {
         let has_settled = -self.until_try > seen.seconds + 2.0 * CORRECTION.max(seen.target);
         if has_settled {
@@ -291,8 +313,8 @@ impl Limiting {
     }
 }
 
-/// Returns the target latency, scaled by the share of ended requests that gave a latency sample. The others, such as fast errors, are taken
-/// to add nothing to the number of requests in flight.
+/// Returns the target latency, scaled by the share of ended requests that gave a latency sample.
+/// The others, such as fast errors, are taken to add nothing to the number of requests in flight.
 fn target(seen: &Measurement) -> f64 {
     seen.target * (seen.samples / seen.ended.max(seen.samples))
 }

@@ -1,9 +1,10 @@
-//! One node's role in the overload control of its region: it reports its load, and either makes the load shedding decisions or applies
-//! those of another node.
+//! One node's role in the overload control of its region: it reports its load, and either makes the
+//! load shedding decisions or applies those of another node.
 //!
-//! There is no leader election. Each node reports to the member that it considers the decider, and applies only that member's decisions.
-//! Nodes that disagree about the decider, or that receive no decision, decide for themselves. The service then has several controllers,
-//! which all observe the same queue.
+//! There is no leader election. Each node reports to the member that it considers the decider, and
+//! applies only that member's decisions. Nodes that disagree about the decider, or that receive no
+//! decision, decide for themselves. The service then has several controllers, which all observe the
+//! same queue.
 
 use super::{
     ServiceLoad,
@@ -24,28 +25,30 @@ use std::{
 /// How often nodes report the load of their services, and overload decisions are made.
 pub const TICK: Duration = Duration::from_millis(100);
 
-/// The interval of overload decisions for a service under normal load that has no overload policy. Nothing is shed for it, and a decision
-/// costs time for each route.
+/// The interval of overload decisions for a service under normal load that has no overload policy.
+/// Nothing is shed for it, and a decision costs time for each route.
 const CALM_WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest that a node's load report is used if no newer one arrives.
 const REPORT_LASTS: Duration = Duration::from_millis(500);
 
-/// A node makes its own overload decisions once it has received none for this long. Peer links detect a dead node sooner, so another node
-/// has normally taken over by then.
+/// A node makes its own overload decisions once it has received none for this long. Peer links
+/// detect a dead node sooner, so another node has normally taken over by then.
 const DECISION_LASTS: Duration = Duration::from_secs(2);
 
 /// The most nodes whose reports are kept for a service.
 const REPORTERS_MAX: usize = 4_096;
 
-/// The members of this node's region that it can reach, including itself: their number, and which of them makes the overload decisions.
+/// The members of this node's region that it can reach, including itself: their number, and which
+/// of them makes the overload decisions.
 pub struct RegionMembers {
     /// The member that makes the region's overload decisions; `None` if this node does.
     pub decider: Option<Arc<str>>,
     pub count: u32,
 }
 
-/// A message of overload control to send: load reports for the deciding member, or decisions for the whole region.
+/// A message of overload control to send: load reports for the deciding member, or decisions for
+/// the whole region.
 #[derive(Debug)]
 pub enum Outgoing {
     ToDecider(Arc<str>, LoadMessage),
@@ -55,7 +58,8 @@ pub enum Outgoing {
 #[derive(Debug, Default)]
 pub struct RegionLoad {
     configured: BTreeMap<u64, (Arc<ServiceLoad>, Option<OverloadPolicy>)>,
-    /// The overload state of each service that has had a request, here or at another node, by its id. An idle service keeps its state.
+    /// The overload state of each service that has had a request, here or at another node, by its
+    /// id. An idle service keeps its state.
     services: BTreeMap<u64, Box<WatchedService>>,
     /// The ids of the services that each periodic overload check evaluates.
     busy: BTreeSet<u64>,
@@ -71,7 +75,8 @@ struct WatchedService {
     controller: Controller,
     /// Each other node's latest load report for the service.
     reports: BTreeMap<Arc<str>, (Instant, LoadReport)>,
-    /// Since when this node has been waiting for another node's overload decision about the service.
+    /// Since when this node has been waiting for another node's overload decision about the
+    /// service.
     waiting_since: Option<Instant>,
     /// Whether this node had any load on the service to report at the last periodic overload check.
     was_busy: bool,
@@ -80,7 +85,8 @@ struct WatchedService {
 }
 
 impl RegionLoad {
-    /// Adds or updates a service. A service without an overload policy is only monitored, and each node monitors it separately.
+    /// Adds or updates a service. A service without an overload policy is only monitored, and each
+    /// node monitors it separately.
     pub fn set_service(&mut self, load: &Arc<ServiceLoad>, policy: Option<OverloadPolicy>) {
         load.report_use_to(&self.newly_used);
         self.configured.insert(load.id(), (load.clone(), policy));
@@ -101,8 +107,8 @@ impl RegionLoad {
         self.services.remove(&load.id());
     }
 
-    /// Includes a service in the periodic overload checks until nothing is left to decide, and returns its state. `None` if it is not
-    /// configured.
+    /// Includes a service in the periodic overload checks until nothing is left to decide, and
+    /// returns its state. `None` if it is not configured.
     fn wake(&mut self, id: u64) -> Option<&mut WatchedService> {
         let (load, policy) = self.configured.get(&id)?;
         self.busy.insert(id);

@@ -1,5 +1,5 @@
-//! The load counters of a service, which requests update, and the load shedding decision that applies to those requests. This state belongs
-//! to the node and is kept across reloads.
+//! The load counters of a service, which requests update, and the load shedding decision that
+//! applies to those requests. This state belongs to the node and is kept across reloads.
 
 use super::baseline::LONG_POLL;
 use arc_swap::ArcSwapOption;
@@ -22,17 +22,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A request gives no latency sample if it takes longer than [`LONG_POLL`], and longer than this many times both its route's baseline and
-/// the service's current latency.
+/// A request gives no latency sample if it takes longer than [`LONG_POLL`], and longer than this
+/// many times both its route's baseline and the service's current latency.
 const OUTLIER_FACTOR: u32 = 10;
 
-/// A service without requests is marked as unused once its average request rate has decayed below this many requests a second.
+/// A service without requests is marked as unused once its average request rate has decayed below
+/// this many requests a second.
 const RATE_MIN: f64 = 1e-3;
 
-/// How many low bits of a route's latency counter hold the sum of its samples in microseconds. The high bits hold their number.
+/// How many low bits of a route's latency counter hold the sum of its samples in microseconds. The
+/// high bits hold their number.
 const SUM_BITS: u32 = 44;
 
-/// The cap on one latency sample, in microseconds, so that the packed sum does not overflow into the sample count.
+/// The cap on one latency sample, in microseconds, so that the packed sum does not overflow into
+/// the sample count.
 const SAMPLE_MAX: u64 = 600_000_000;
 
 /// The ids of services that have received a request after an idle period.
@@ -45,8 +48,8 @@ pub struct ServiceLoad {
     routes: Mutex<BTreeMap<u64, Arc<RouteLoad>>>,
     /// Whether the service is overloaded. While it is not, requests need not load `applied`.
     is_limiting: AtomicBool,
-    /// Whether the service has recent requests. A load report that finds none clears it, and periodic overload checks then skip the
-    /// service.
+    /// Whether the service has recent requests. A load report that finds none clears it, and
+    /// periodic overload checks then skip the service.
     is_used: AtomicBool,
     /// The shared set to which the first request after an idle period adds this service's id.
     newly_used: OnceLock<NewlyUsed>,
@@ -62,8 +65,8 @@ struct WorkerCounts {
     ended: AtomicU32,
     passed: AtomicU32,
     given_up: AtomicU32,
-    /// Request counts by importance class and cohort (group of callers) since the last load report. Only services with `overload` count
-    /// them.
+    /// Request counts by importance class and cohort (group of callers) since the last load report.
+    /// Only services with `overload` count them.
     arrivals: OnceLock<Box<[AtomicU32]>>,
 }
 
@@ -74,27 +77,31 @@ pub struct RouteLoad {
     base: AtomicU32,
     /// The longest latency that still counts as a sample, in microseconds; 0 while it is not known.
     longest: AtomicU32,
-    /// The number and sum of latency samples since the last report, packed into one word per worker.
+    /// The number and sum of latency samples since the last report, packed into one word per
+    /// worker.
     samples: LazyPerWorker<AtomicU64>,
 }
 
 #[derive(Debug)]
 struct AppliedDecision {
     decision: LoadDecision,
-    /// The most requests that this node may have in flight to the service, for the importance class that is partly shed.
+    /// The most requests that this node may have in flight to the service, for the importance class
+    /// that is partly shed.
     in_flight_max: u32,
-    /// The limit of requests in flight that applies to requests of background importance. It has no headroom for bursts, which deliveries
-    /// from a message queue would use up at once.
+    /// The limit of requests in flight that applies to requests of background importance. It has no
+    /// headroom for bursts, which deliveries from a message queue would use up at once.
     background_max: u32,
 }
 
 #[derive(Debug, Default)]
 struct History {
-    /// The request totals as of the last load report: started, ended, passed by load shedding, and abandoned.
+    /// The request totals as of the last load report: started, ended, passed by load shedding, and
+    /// abandoned.
     reported: [u32; 4],
     /// Requests per second on this node.
     rate: f64,
-    /// The service's latest overload: when it began, when it was last seen, and the decision at its highest latency.
+    /// The service's latest overload: when it began, when it was last seen, and the decision at its
+    /// highest latency.
     overloaded: Option<(Instant, Instant, Arc<AppliedDecision>)>,
     episodes: u64,
 }
@@ -115,7 +122,8 @@ pub struct LoadStatus {
     pub decision: Option<LoadDecision>,
     /// How often the service has become overloaded.
     pub episodes: u64,
-    /// The latest overload: when it began, when it was last seen, and the decision at its highest latency.
+    /// The latest overload: when it began, when it was last seen, and the decision at its highest
+    /// latency.
     pub overloaded: Option<(Instant, Instant, LoadDecision)>,
 }
 
@@ -138,7 +146,8 @@ impl ServiceLoad {
         self.id
     }
 
-    /// Returns the latency counters of a route. All revisions that have a route with this id share them.
+    /// Returns the latency counters of a route. All revisions that have a route with this id share
+    /// them.
     pub fn route(&self, id: &str) -> Arc<RouteLoad> {
         let id = stable_hash(&[id.as_bytes()]);
         let fresh = || {
@@ -149,7 +158,8 @@ impl ServiceLoad {
             })
         };
         let mut routes = lock(&self.routes);
-        // Those that no revision has any more are forgotten now and then: a pass for each would take the square of their number.
+        // Those that no revision has any more are forgotten now and then: a pass for each would
+        // take the square of their number.
         if routes
             .len()
             .is_multiple_of((routes.len() / 4).next_power_of_two())
@@ -160,7 +170,8 @@ impl ServiceLoad {
         routes.entry(id).or_insert_with(fresh).clone()
     }
 
-    /// Counts a request for the service, and decides whether to shed it. `caller` is a hash of the caller's name or address.
+    /// Counts a request for the service, and decides whether to shed it. `caller` is a hash of the
+    /// caller's name or address.
     #[inline]
     pub fn admit(
         &self,
@@ -174,7 +185,8 @@ impl ServiceLoad {
             .get_or_init(|| (0..CLASSES * COHORTS).map(|_| AtomicU32::new(0)).collect());
         arrivals[importance as usize * COHORTS + cohort(caller)].fetch_add(1, Relaxed);
         let verdict = self.peek(importance, caller, random);
-        // The share that passes makes up for bursts that find the node full, and not for a queue that keeps it so.
+        // The share that passes makes up for bursts that find the node full, and not for a queue
+        // that keeps it so.
         if verdict == Verdict::Pass || verdict == Verdict::Full && !self.has_long_queue() {
             counts.passed.fetch_add(1, Relaxed);
         }
@@ -225,7 +237,8 @@ impl ServiceLoad {
         if importance == Importance::Critical && class > limit.class {
             return Verdict::Pass;
         }
-        // More important requests find room when the others do not, and so do those of callers beside one that floods.
+        // More important requests find room when the others do not, and so do those of callers
+        // beside one that floods.
         let is_spared =
             class > limit.class || limit.passing[cohort] == u16::MAX && !limit.passing.contains(&0);
         let has_reserve = is_spared && limit.refused > 0.0 && importance != Importance::Background;
@@ -256,7 +269,8 @@ impl ServiceLoad {
         self.note_use();
     }
 
-    /// Marks the service as in use. Only the first request after an idle period writes, so that cores can share the cache line.
+    /// Marks the service as in use. Only the first request after an idle period writes, so that
+    /// cores can share the cache line.
     #[inline]
     fn note_use(&self) {
         if !self.is_used.load(Relaxed) {
@@ -290,8 +304,9 @@ impl ServiceLoad {
         self.counts.own().ended.fetch_add(1, Relaxed);
     }
 
-    /// Counts a request that has ended without a response after `waited`. If its route usually responds sooner, the service has probably
-    /// not got to it yet, so it counts as a latency sample of twice that time.
+    /// Counts a request that has ended without a response after `waited`. If its route usually
+    /// responds sooner, the service has probably not got to it yet, so it counts as a latency
+    /// sample of twice that time.
     pub fn fail(&self, route: &RouteLoad, waited: Duration) {
         if route.is_sample(waited, true) {
             self.counts.own().given_up.fetch_add(1, Relaxed);
@@ -316,7 +331,8 @@ impl ServiceLoad {
             .fold(0, |sum, counts| sum.wrapping_add(of(counts).load(Relaxed)))
     }
 
-    /// Returns a report of the service's load since the last call, `span` ago. `None` if there was no request, and none is in flight.
+    /// Returns a report of the service's load since the last call, `span` ago. `None` if there was
+    /// no request, and none is in flight.
     pub(super) fn take_report(&self, span: Duration) -> Option<LoadReport> {
         if !self.is_used.load(Relaxed) {
             return None;
@@ -383,7 +399,8 @@ impl ServiceLoad {
         cells.into_iter().collect()
     }
 
-    /// Takes the latency samples of each route. Only the busiest routes are returned if there are more than a report may have.
+    /// Takes the latency samples of each route. Only the busiest routes are returned if there are
+    /// more than a report may have.
     fn take_samples(&self) -> Vec<RouteTimes> {
         let mut all = Vec::new();
         for (route, load) in lock(&self.routes).iter() {
@@ -408,8 +425,8 @@ impl ServiceLoad {
         all
     }
 
-    /// Publishes an overload decision for requests to follow. Requests in flight are capped only if `is_enforced`, because without shedding
-    /// their number does not come down.
+    /// Publishes an overload decision for requests to follow. Requests in flight are capped only if
+    /// `is_enforced`, because without shedding their number does not come down.
     pub(super) fn apply(&self, decision: LoadDecision, is_enforced: bool, now: Instant) {
         let routes = lock(&self.routes);
         for (load, base) in decision
@@ -488,8 +505,9 @@ impl RouteLoad {
         }
     }
 
-    /// Whether a request's latency counts as a sample for overload detection. Long polls, and errors that are faster than the route's
-    /// baseline latency, say nothing about a queue at the service.
+    /// Whether a request's latency counts as a sample for overload detection. Long polls, and
+    /// errors that are faster than the route's baseline latency, say nothing about a queue at the
+    /// service.
     #[inline]
     fn is_sample(&self, latency: Duration, is_error: bool) -> bool {
         let micros = latency.as_micros() as u64;

@@ -1,29 +1,34 @@
 //! Selects the requests to refuse when an overloaded service can take only part of them.
 //!
-//! Lower importance classes are shed first. Within the class that is partly shed, callers that send far more than the others are throttled
-//! first. Then whole cohorts (groups of callers) are refused, so that the remaining callers can finish the work that they have begun. In
-//! one cohort, requests are refused at random, which is the only way to choose if all requests come from one caller.
+//! Lower importance classes are shed first. Within the class that is partly shed, callers that send
+//! far more than the others are throttled first. Then whole cohorts (groups of callers) are
+//! refused, so that the remaining callers can finish the work that they have begun. In one cohort,
+//! requests are refused at random, which is the only way to choose if all requests come from one
+//! caller.
 
 use super::window::{approach, per_second};
 use cluster::load::{CLASSES, COHORTS, LoadReport};
 
 /// The averaging period, in seconds, for the request rate of each importance class.
 const CLASS_SECONDS: f64 = 0.4;
-/// The averaging period, in seconds, for the request rate of each cohort (group of callers). It is longer than for importance classes,
-/// because a cohort has fewer requests.
+/// The averaging period, in seconds, for the request rate of each cohort (group of callers). It is
+/// longer than for importance classes, because a cohort has fewer requests.
 const COHORT_SECONDS: f64 = 1.5;
 
-/// A cohort (group of callers) counts as flooding the service if it sends this many times as many requests as the median cohort.
+/// A cohort (group of callers) counts as flooding the service if it sends this many times as many
+/// requests as the median cohort.
 const FLOOD_FACTOR: f64 = 3.0;
 
-/// A cohort (group of callers) with fewer requests per second than this counts as having stopped sending.
+/// A cohort (group of callers) with fewer requests per second than this counts as having stopped
+/// sending.
 const RATE_MIN: f64 = 0.05;
 
 /// A service's incoming requests per second, by importance class and cohort (group of callers).
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
     classes: [f64; CLASSES],
-    /// The average request rate of each cohort (group of callers) in each importance class. Empty until there is a request.
+    /// The average request rate of each cohort (group of callers) in each importance class. Empty
+    /// until there is a request.
     cohorts: Vec<f64>,
 }
 
@@ -64,7 +69,8 @@ impl Arrivals {
         self.classes[0]
     }
 
-    /// Returns the requests per second in the highest importance class (critical), as a short-term and a longer-term average.
+    /// Returns the requests per second in the highest importance class (critical), as a short-term
+    /// and a longer-term average.
     pub(super) fn critical(&self) -> (f64, f64) {
         (
             self.classes[CLASSES - 1],
@@ -72,8 +78,9 @@ impl Arrivals {
         )
     }
 
-    /// Decides which requests to shed so that `allowed` per second pass. Returns the importance class that is partly shed, and the share
-    /// that passes for each cohort (group of callers) in it. `first` is the cohort that is refused first.
+    /// Decides which requests to shed so that `allowed` per second pass. Returns the importance
+    /// class that is partly shed, and the share that passes for each cohort (group of callers) in
+    /// it. `first` is the cohort that is refused first.
     pub(super) fn divide(&self, mut allowed: f64, first: usize) -> (u8, Vec<u16>) {
         for class in (0..CLASSES).rev() {
             if self.classes[class] > allowed {
@@ -92,7 +99,8 @@ impl Arrivals {
     }
 }
 
-/// Returns the share of requests that passes for each cohort (group of callers), such that `share` of the class's requests pass in total.
+/// Returns the share of requests that passes for each cohort (group of callers), such that `share`
+/// of the class's requests pass in total.
 fn divide_class(rates: &[f64], share: f64, first: usize) -> [f64; COHORTS] {
     let allowed = rates.iter().sum::<f64>() * share;
     let mut active: Vec<f64> = rates
@@ -120,8 +128,8 @@ fn divide_class(rates: &[f64], share: f64, first: usize) -> [f64; COHORTS] {
     passing
 }
 
-/// Returns the cap to apply to each of these request rates, given in ascending order, so that they add up to `allowed`. It is infinite if
-/// they need no cap.
+/// Returns the cap to apply to each of these request rates, given in ascending order, so that they
+/// add up to `allowed`. It is infinite if they need no cap.
 fn level(ascending: &[f64], mut allowed: f64) -> f64 {
     for (at, rate) in ascending.iter().enumerate() {
         let even = allowed / (ascending.len() - at) as f64;

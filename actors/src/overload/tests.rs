@@ -6,7 +6,8 @@ use region_model::{Model, Request, Run};
 use std::{collections::BTreeMap, time::Duration};
 use strum::VariantArray;
 
-/// The capacity of the default simulated service, in requests per second. `IN_TIME` is the highest acceptable latency, in seconds.
+/// The capacity of the default simulated service, in requests per second. `IN_TIME` is the highest
+/// acceptable latency, in seconds.
 const CAPACITY: f64 = 400.0;
 const IN_TIME: f64 = 0.2;
 
@@ -14,7 +15,8 @@ fn is_critical(request: &Request) -> bool {
     request.importance == Importance::Critical
 }
 
-/// Runs a simulation with 1, 10 and 100 nodes. `holds` checks each result, and gets a label for its failure messages.
+/// Runs a simulation with 1, 10 and 100 nodes. `holds` checks each result, and gets a label for its
+/// failure messages.
 fn for_each_size(model: impl Fn() -> Model, holds: impl Fn(&Run, &str)) {
     for (nodes, seed) in [(1, 1), (10, 2), (100, 4)]
         .into_iter()
@@ -294,7 +296,8 @@ fn long_polls_and_fast_errors_do_not_hide_a_queue() {
     at_least(good.count() as f64 / 10.0 / CAPACITY, 0.85, "in the spike");
 }
 
-/// Simulates a service with four worker slots and 200 ms per request, which gets 45 requests a second after the first 20 seconds.
+/// Simulates a service with four worker slots and 200 ms per request, which gets 45 requests a
+/// second after the first 20 seconds.
 fn small_service() -> Model {
     let request = |_: f64, random: &mut _| Request::usual(0.2, random);
     Model {
@@ -444,7 +447,8 @@ fn the_same_callers_are_refused_for_a_while_so_that_the_others_finish() {
     let share = |which: fn(&(u32, u32)) -> bool| {
         callers.values().copied().filter(which).count() as f64 / callers.len() as f64
     };
-    // A quarter of the requests pass. By chance, next to no caller would have all of its ten served.
+    // A quarter of the requests pass. By chance, next to no caller would have all of its ten
+    // served.
     at_least(share(|(served, all)| served == all), 0.12, "served in full");
     at_least(share(|(served, _)| *served == 0), 0.55, "refused in full");
 }

@@ -1,14 +1,16 @@
-//! Adds up the nodes' load reports for a service until they cover enough requests to estimate its latency.
+//! Adds up the nodes' load reports for a service until they cover enough requests to estimate its
+//! latency.
 
 use cluster::load::LoadReport;
 use std::collections::BTreeMap;
 
-/// The number of latency samples that completes a measurement window. With fewer, it ends after [`SECONDS_MAX`] if it has any.
+/// The number of latency samples that completes a measurement window. With fewer, it ends after
+/// [`SECONDS_MAX`] if it has any.
 const SAMPLES_MIN: f64 = 20.0;
 const SECONDS_MAX: f64 = 1.0;
 
-/// The request counts of all nodes over one measurement period. They are fractional, because each report is scaled from the time that it
-/// covers to the length of the controller's tick.
+/// The request counts of all nodes over one measurement period. They are fractional, because each
+/// report is scaled from the time that it covers to the length of the controller's tick.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Window {
     pub(super) seconds: f64,
@@ -56,8 +58,8 @@ pub(super) fn per_second(report: &LoadReport) -> f64 {
     1e6 / f64::from(report.span.max(10_000))
 }
 
-/// A service's request counts and latency in one complete measurement window, with the baseline latency of the same requests. All latencies
-/// are means, in seconds.
+/// A service's request counts and latency in one complete measurement window, with the baseline
+/// latency of the same requests. All latencies are means, in seconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Measurement {
     pub(super) seconds: f64,
@@ -108,7 +110,8 @@ impl Measurement {
         self.given_up / self.ended.max(1.0)
     }
 
-    /// Whether more requests to the service have begun than ended in the window, by more than random variation explains.
+    /// Whether more requests to the service have begun than ended in the window, by more than
+    /// random variation explains.
     pub(super) fn is_growing(&self) -> bool {
         self.started > 1.1 * self.ended + 2.0 * self.in_flight.sqrt()
     }
@@ -117,7 +120,8 @@ impl Measurement {
         self.latency > self.threshold
     }
 
-    /// Returns the mean number of requests in flight that follows from the sampled rate and latency, by Little's law.
+    /// Returns the mean number of requests in flight that follows from the sampled rate and
+    /// latency, by Little's law.
     pub(super) fn explained(&self) -> f64 {
         self.samples / self.seconds * self.latency
     }

@@ -1,8 +1,9 @@
-//! The actor of a connection pool. About once a second it passes the pool's state to the [`PoolController`], and closes
-//! and opens connections as that decides.
+//! The actor of a connection pool. About once a second it passes the pool's state to the
+//! [`PoolController`], and closes and opens connections as that decides.
 //!
-//! Requests use the pool without involving the actor. The policy, and whether and when the endpoint was removed, are kept with the
-//! connections, so a restarted actor continues where the last one ended.
+//! Requests use the pool without involving the actor. The policy, and whether and when the endpoint
+//! was removed, are kept with the connections, so a restarted actor continues where the last one
+//! ended.
 
 use super::{PoolController, PoolEffect, PoolObservation, PoolPhase, PoolSizes, ReapCriteria};
 use crate::runtime::{
@@ -34,11 +35,13 @@ pub trait ConnectionPool: Send + Sync + 'static {
     /// Closes all connections, including busy ones.
     fn close_all(&self);
 
-    /// Called when the endpoint was removed and all its connections are closed, so that the pool's actor is no longer needed.
+    /// Called when the endpoint was removed and all its connections are closed, so that the pool's
+    /// actor is no longer needed.
     fn on_drained(&self);
 }
 
-/// Creates the actor of a connection pool, to be added to its service's supervisor, and a sender for commands.
+/// Creates the actor of a connection pool, to be added to its service's supervisor, and a sender
+/// for commands.
 pub fn child(
     service: &SupervisorHandle,
     endpoint: &str,
@@ -55,7 +58,8 @@ pub fn child(
 #[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum PoolCommand {
-    /// The pool's connections have changed in a way that should not wait for its next periodic check.
+    /// The pool's connections have changed in a way that should not wait for its next periodic
+    /// check.
     #[strum(serialize = "look")]
     ConnectionsChanged,
     /// A connection was opened in advance, or could not be.
@@ -110,7 +114,8 @@ impl PoolActor {
         }
     }
 
-    /// Opens and closes connections as the pool's controller has decided. Returns whether idle connections may have been closed.
+    /// Opens and closes connections as the pool's controller has decided. Returns whether idle
+    /// connections may have been closed.
     fn apply_effects(&mut self, context: &mut ActorContext<'_, PoolCommand>) -> bool {
         let mut reaped = false;
         for effect in self.pool.take_effects() {

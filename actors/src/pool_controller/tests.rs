@@ -316,8 +316,9 @@ fn step() -> impl Strategy<Value = PoolStep> {
 }
 
 proptest! {
-    /// Simulates an actor that carries out the effects, and requests that open connections as they need them. Together
-    /// they never exceed the maximums, and after the endpoint is removed all connections are closed in time.
+    /// Simulates an actor that carries out the effects, and requests that open connections as they
+    /// need them. Together they never exceed the maximums, and after the endpoint is removed all
+    /// connections are closed in time.
     #[test]
     fn the_counts_stay_within_their_bounds(
         warm in 0..60usize,

@@ -1,7 +1,9 @@
-//! Supervised tasks that run for the whole life of a node, such as gossip or the connections to its peers.
+//! Supervised tasks that run for the whole life of a node, such as gossip or the connections to its
+//! peers.
 //!
-//! A [`BackgroundTask`] holds no state of its own. It works on shared state that outlives it, so that it continues
-//! there after a restart. It is not meant to end: if it does, that is a failure, and its supervisor restarts it.
+//! A [`BackgroundTask`] holds no state of its own. It works on shared state that outlives it, so
+//! that it continues there after a restart. It is not meant to end: if it does, that is a failure,
+//! and its supervisor restarts it.
 
 mod actor;
 

@@ -1,11 +1,13 @@
 //! The published state of every actor, which can be read without asking the actor.
 //!
-//! An actor has an [`ActorSlot`] in the node's [`ActorTree`]. The slot outlives the actor. It holds the counters, the current activity and
-//! the history of earlier runs (incarnations). Counters are atomics. Fields that have to be read together are behind a lock, which is held
-//! only for a copy and never while the actor works.
+//! An actor has an [`ActorSlot`] in the node's [`ActorTree`]. The slot outlives the actor. It holds
+//! the counters, the current activity and the history of earlier runs (incarnations). Counters are
+//! atomics. Fields that have to be read together are behind a lock, which is held only for a copy
+//! and never while the actor works.
 //!
-//! Only the internal state has to be requested from the actor itself. [`inspect_actor`] waits at most 100 ms for it. If
-//! the actor does not respond, operators see its current activity and its last response.
+//! Only the internal state has to be requested from the actor itself. [`inspect_actor`] waits at
+//! most 100 ms for it. If the actor does not respond, operators see its current activity and its
+//! last response.
 
 mod actor;
 mod drill;
@@ -41,10 +43,12 @@ use std::{
 };
 use strum::IntoStaticStr;
 
-/// Most readers that wait for one actor's response at the same time. Beyond that, the oldest one gets no response.
+/// Most readers that wait for one actor's response at the same time. Beyond that, the oldest one
+/// gets no response.
 const READERS_MAX: usize = 32;
 
-/// An actor's entry in the supervision tree, with its status, counters and history. It outlives restarts of the actor.
+/// An actor's entry in the supervision tree, with its status, counters and history. It outlives
+/// restarts of the actor.
 pub struct ActorSlot {
     id: ActorPath,
     kind: &'static str,
@@ -116,7 +120,8 @@ pub struct ActorStatus {
     pub refused: u64,
     /// Messages that were dropped to make room for newer ones.
     pub dropped: u64,
-    /// The number of state updates in the actor's mailbox that newer ones replaced before they were handled.
+    /// The number of state updates in the actor's mailbox that newer ones replaced before they were
+    /// handled.
     pub replaced: u64,
     /// The time and reason of the last failure in the actor's history.
     pub failure: Option<(Instant, ExitReason)>,
@@ -126,8 +131,8 @@ pub struct ActorStatus {
 #[derive(Clone, PartialEq, Debug)]
 pub enum ActorInspection {
     Fresh(Arc<Value>),
-    /// The actor did not respond in time. Contains its last response, if there is one. [`ActorStatus`] shows what it is
-    /// busy with.
+    /// The actor did not respond in time. Contains its last response, if there is one.
+    /// [`ActorStatus`] shows what it is busy with.
     Stale(Option<(Instant, Arc<Value>)>),
 }
 
@@ -145,10 +150,11 @@ struct SlotRecord {
     /// Why the actor is about to be killed.
     kill_reason: Option<&'static str>,
     history: ActorHistory,
-    /// Whether the actor is about to start again after it was stopped for being idle. Injected faults (drills) and requests for its
-    /// internal state then wait for it.
+    /// Whether the actor is about to start again after it was stopped for being idle. Injected
+    /// faults (drills) and requests for its internal state then wait for it.
     is_waking: bool,
-    /// Whether the actor stops only because it is idle, so that the supervision tree need not keep its history.
+    /// Whether the actor stops only because it is idle, so that the supervision tree need not keep
+    /// its history.
     is_going_to_rest: bool,
 }
 
@@ -220,8 +226,8 @@ impl ActorSlot {
         self.record().history.incarnations().cloned().collect()
     }
 
-    /// Injects a fault (a drill) into the actor, such as a panic or a stall. If the actor is not running, nothing happens and its state is
-    /// returned.
+    /// Injects a fault (a drill) into the actor, such as a panic or a stall. If the actor is not
+    /// running, nothing happens and its state is returned.
     pub fn drill(&self, drill: Drill) -> Result<(), ActorState> {
         {
             let record = self.record();
@@ -236,9 +242,11 @@ impl ActorSlot {
     }
 }
 
-/// Methods for resting actors: idle ones that are taken out of the supervision tree, and listed by the code that took them out.
+/// Methods for resting actors: idle ones that are taken out of the supervision tree, and listed by
+/// the code that took them out.
 impl ActorSlot {
-    /// Returns the status of an idle actor that was taken out of the tree. It shows as running, because it runs as soon as it has work.
+    /// Returns the status of an idle actor that was taken out of the tree. It shows as running,
+    /// because it runs as soon as it has work.
     pub fn resting_status(id: ActorPath, kind: &'static str, bound: u64) -> ActorStatus {
         let status = Self::new(id, kind).status();
         ActorStatus {
@@ -256,7 +264,8 @@ impl ActorSlot {
         record.is_waking = record.incarnation == 0;
     }
 
-    /// Marks the actor as stopping only because it is idle. The tree then keeps no history of it or its descendants when they are removed.
+    /// Marks the actor as stopping only because it is idle. The tree then keeps no history of it or
+    /// its descendants when they are removed.
     pub fn mark_going_to_rest(&self) {
         self.record().is_going_to_rest = true;
     }
@@ -285,7 +294,8 @@ impl ActorSlot {
         self.record().kill_reason.get_or_insert(reason);
     }
 
-    /// Records the actor's current run as killed, if it has not ended. Returns how the actor's last run ended.
+    /// Records the actor's current run as killed, if it has not ended. Returns how the actor's last
+    /// run ended.
     pub(crate) fn force_end(&self, now: Instant) -> Option<ExitReason> {
         let incarnation = self.record().current_incarnation();
         if let Some(incarnation) = incarnation {
@@ -308,7 +318,8 @@ impl ActorSlot {
 
 /// The methods by which an actor records its own start, activity and end.
 impl ActorSlot {
-    /// Records the start of a new run (incarnation) of the actor. Returns the run's number and how the previous run ended.
+    /// Records the start of a new run (incarnation) of the actor. Returns the run's number and how
+    /// the previous run ended.
     pub(crate) fn begin_incarnation(
         &self,
         now: Instant,
@@ -420,7 +431,8 @@ impl ActorSlot {
 
 /// The methods that request an actor's internal state and wait for the response.
 impl ActorSlot {
-    /// Asks the actor to report its internal state. Returns how often it has done so before, by which the new response can be recognised.
+    /// Asks the actor to report its internal state. Returns how often it has done so before, by
+    /// which the new response can be recognised.
     fn request_inspection(&self) -> u64 {
         let responses = {
             let mut inspection = self.inspection();
@@ -431,7 +443,8 @@ impl ActorSlot {
         responses
     }
 
-    /// Returns the actor's latest inspection response if it has given more than `responses`. Otherwise keeps the waker until it responds.
+    /// Returns the actor's latest inspection response if it has given more than `responses`.
+    /// Otherwise keeps the waker until it responds.
     fn response_after(&self, responses: u64, waker: &Waker) -> Option<Arc<Value>> {
         let mut inspection = self.inspection();
         if inspection.responses > responses {

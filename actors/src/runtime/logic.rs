@@ -1,9 +1,10 @@
 //! The interface between an actor's logic and the code that runs it.
 //!
-//! An actor's logic handles one message after the other in plain functions, which cannot wait. Work that has to wait,
-//! such as a probe or a DNS lookup, is passed to the [`ActorContext`] as a task, and its result arrives as a message. A
-//! task that panics ends its actor, and an actor that ends aborts its tasks. So no result is lost unnoticed, and none
-//! reaches a later incarnation of the actor.
+//! An actor's logic handles one message after the other in plain functions, which cannot wait. Work
+//! that has to wait, such as a probe or a DNS lookup, is passed to the [`ActorContext`] as a task,
+//! and its result arrives as a message. A task that panics ends its actor, and an actor that ends
+//! aborts its tasks. So no result is lost unnoticed, and none reaches a later incarnation of the
+//! actor.
 //!
 //! `logic/actor.rs` provides the counters, drills, inspection, timer and history of every actor.
 
@@ -29,8 +30,8 @@ pub trait ActorLogic: Send + 'static {
         None
     }
 
-    /// Called when the deadline has passed. If the logic does not set a later one, the next call follows after a
-    /// millisecond.
+    /// Called when the deadline has passed. If the logic does not set a later one, the next call
+    /// follows after a millisecond.
     fn expire(&mut self, _turn: &mut ActorContext<'_, Self::Message>) {}
 
     /// The internal state for operators. Must not contain secrets.
@@ -40,8 +41,8 @@ pub trait ActorLogic: Send + 'static {
     fn stop(&mut self, _now: Instant) {}
 }
 
-/// The context of one call of an actor's logic: the time, random numbers, and what the logic wants to happen
-/// afterwards.
+/// The context of one call of an actor's logic: the time, random numbers, and what the logic wants
+/// to happen afterwards.
 pub struct ActorContext<'a, M> {
     now: Instant,
     random_u64: &'a dyn Fn() -> u64,
@@ -77,7 +78,8 @@ impl<'a, M> ActorContext<'a, M> {
         (self.random_u64)()
     }
 
-    /// Starts a task after this call. Its result arrives as a message, ahead of those from other senders.
+    /// Starts a task after this call. Its result arrives as a message, ahead of those from other
+    /// senders.
     pub fn spawn(&mut self, task: BoxFuture<'static, M>) -> Result<(), TaskLimitReached> {
         self.room = self.room.checked_sub(1).ok_or(TaskLimitReached)?;
         self.tasks.push(task);

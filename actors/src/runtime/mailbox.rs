@@ -1,9 +1,10 @@
 //! Bounded mailboxes, with a policy for each queue that says what happens when it is full.
 //!
-//! A [`Mailbox`] belongs to a slot in the tree, not to one run (incarnation) of the actor. Senders therefore stay valid across restarts,
-//! and waiting messages are handled by the next incarnation; only the message that ended the actor is lost. A mailbox has several queues
-//! with their own size limits, so that many messages of one kind cannot displace another kind. Messages are handled in the order in which
-//! they were sent, whatever their queue.
+//! A [`Mailbox`] belongs to a slot in the tree, not to one run (incarnation) of the actor. Senders
+//! therefore stay valid across restarts, and waiting messages are handled by the next incarnation;
+//! only the message that ended the actor is lost. A mailbox has several queues with their own size
+//! limits, so that many messages of one kind cannot displace another kind. Messages are handled in
+//! the order in which they were sent, whatever their queue.
 //!
 //! Nothing here waits: a message is accepted or refused at once.
 
@@ -16,18 +17,22 @@ use std::{
 };
 
 pub trait ActorMessage: Send + 'static {
-    /// What operators see while the message is handled: one or two words, the same for all messages of this kind.
+    /// What operators see while the message is handled: one or two words, the same for all messages
+    /// of this kind.
     fn kind(&self) -> &'static str;
 }
 
 /// What happens to a message when its queue is full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OverflowPolicy {
-    /// The new message is returned to its sender. For commands, whose sender can report the failure.
+    /// The new message is returned to its sender. For commands, whose sender can report the
+    /// failure.
     Refuse { bound: usize },
-    /// The oldest message of the queue is dropped. For observations, which lose their value with time.
+    /// The oldest message of the queue is dropped. For observations, which lose their value with
+    /// time.
     DropOldest { bound: usize },
-    /// The queue holds one message, and a new one replaces it. For state updates, of which only the latest matters.
+    /// The queue holds one message, and a new one replaces it. For state updates, of which only the
+    /// latest matters.
     KeepLatest,
 }
 
@@ -39,7 +44,8 @@ pub struct Mailbox<M> {
 
 struct MailboxQueues<M> {
     queues: Vec<MailboxQueue<M>>,
-    /// Number of messages sent so far to all queues. Each message keeps its number, which determines the order.
+    /// Number of messages sent so far to all queues. Each message keeps its number, which
+    /// determines the order.
     sent: u64,
     closed: bool,
 }
@@ -61,7 +67,8 @@ pub enum SendOutcome {
     Queued,
     /// The oldest message was dropped to make room.
     Dropped,
-    /// The message has replaced the one that was waiting in a queue that keeps only the latest message.
+    /// The message has replaced the one that was waiting in a queue that keeps only the latest
+    /// message.
     Replaced,
 }
 
@@ -175,8 +182,8 @@ impl<M: ActorMessage> Mailbox<M> {
                     stats.dropped.fetch_add(1, Relaxed);
                     SendOutcome::Dropped
                 }
-                // The new state keeps the place of the old one. Otherwise a state that changes all the time would never
-                // be handled.
+                // The new state keeps the place of the old one. Otherwise a state that changes all
+                // the time would never be handled.
                 OverflowPolicy::KeepLatest => {
                     displaced = queue.waiting.pop_front().map(|(number, older)| {
                         queue.waiting.push_back((number, message));

@@ -1,5 +1,5 @@
-//! Starts and restarts the root of a node's actors. It is a plain task and not an actor, so neither a failure in the
-//! tree nor a drill can end it.
+//! Starts and restarts the root of a node's actors. It is a plain task and not an actor, so neither
+//! a failure in the tree nor a drill can end it.
 
 mod actor;
 

@@ -1,14 +1,17 @@
-//! Decides about the children of one supervisor: in which order they start, when one is restarted after a failure,
-//! which others are restarted with it, and when the supervisor itself gives up.
+//! Decides about the children of one supervisor: in which order they start, when one is restarted
+//! after a failure, which others are restarted with it, and when the supervisor itself gives up.
 //!
-//! The strategies are those of Erlang's OTP. The handling of repeated failures is not: a child that keeps failing does not end its
-//! supervisor. After more than five failures in ten seconds its state is `down`, and it is restarted only after half a minute or more. A
-//! supervisor gives up only if many different children fail at the same time, because the cause is then probably not in the children. Its
-//! own supervisor restarts it, or marks it as `down` in turn.
+//! The strategies are those of Erlang's OTP. The handling of repeated failures is not: a child that
+//! keeps failing does not end its supervisor. After more than five failures in ten seconds its
+//! state is `down`, and it is restarted only after half a minute or more. A supervisor gives up
+//! only if many different children fail at the same time, because the cause is then probably not in
+//! the children. Its own supervisor restarts it, or marks it as `down` in turn.
 //!
-//! Every failure counts towards these limits, including one that an operator has injected (a drill).
+//! Every failure counts towards these limits, including one that an operator has injected (a
+//! drill).
 //!
-//! A child never runs twice at the same time: it is started only after its previous incarnation has ended.
+//! A child never runs twice at the same time: it is started only after its previous incarnation has
+//! ended.
 
 pub(crate) mod actor;
 mod child_record;
@@ -43,7 +46,8 @@ pub enum SupervisorEffect {
     /// Ask the child to stop.
     Stop(ActorPath),
     Kill(ActorPath),
-    /// Drop what is stored about this child: it has ended and is not restarted, or is replaced by another one with the same id.
+    /// Drop what is stored about this child: it has ended and is not restarted, or is replaced by
+    /// another one with the same id.
     Forget(ActorPath),
     StateChanged {
         id: ActorPath,
@@ -57,7 +61,8 @@ pub enum SupervisorEffect {
 /// How a supervisor ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SupervisorOutcome {
-    /// The supervisor has stopped. `abandoned` lists the children that had not ended although they were killed.
+    /// The supervisor has stopped. `abandoned` lists the children that had not ended although they
+    /// were killed.
     Stopped {
         abandoned: Vec<ActorPath>,
     },
@@ -102,8 +107,8 @@ impl Supervisor {
         }
     }
 
-    /// Adds a child after all others. If a removed child with the same id has not ended yet, the new one starts after
-    /// it.
+    /// Adds a child after all others. If a removed child with the same id has not ended yet, the
+    /// new one starts after it.
     pub fn add(&mut self, spec: ChildSpec, now: Instant) -> Result<(), AddChildError> {
         if !matches!(self.phase, SupervisorPhase::Working) {
             return Err(AddChildError::SupervisorStopping);
@@ -164,7 +169,8 @@ impl Supervisor {
         }
     }
 
-    /// Schedules another start of a child whose previous run has not ended yet. This does not count as a failure.
+    /// Schedules another start of a child whose previous run has not ended yet. This does not count
+    /// as a failure.
     pub fn start_postponed(&mut self, id: &ActorPath, chance: u64, now: Instant) {
         let Some(at) = self.position(id) else { return };
         if self.children[at].state != ChildState::Starting {
@@ -186,7 +192,8 @@ impl Supervisor {
         self.start_or_stop_next(now);
     }
 
-    /// Handles a child that has ended or could not start, according to its restart policy. `failed` tells whether that was a failure.
+    /// Handles a child that has ended or could not start, according to its restart policy. `failed`
+    /// tells whether that was a failure.
     pub fn exited(&mut self, id: &ActorPath, failed: bool, chance: u64, now: Instant) {
         let Some(at) = self.position(id) else { return };
         let child = &self.children[at];
@@ -222,8 +229,8 @@ impl Supervisor {
         self.start_or_stop_next(now);
     }
 
-    /// Stops all children in reverse order. [`SupervisorEffect::Ended`] follows at most a second after the policy's
-    /// `stop_within`.
+    /// Stops all children in reverse order. [`SupervisorEffect::Ended`] follows at most a second
+    /// after the policy's `stop_within`.
     pub fn shut_down(&mut self, now: Instant) {
         self.begin_stop(
             SupervisorOutcome::Stopped {
@@ -306,8 +313,8 @@ impl Supervisor {
         }
     }
 
-    /// Starts or stops the child that is next in order. Children start one at a time, and those that have to stop in order do so one at a
-    /// time.
+    /// Starts or stops the child that is next in order. Children start one at a time, and those
+    /// that have to stop in order do so one at a time.
     fn start_or_stop_next(&mut self, now: Instant) {
         match &self.phase {
             SupervisorPhase::Working => {}
@@ -487,8 +494,8 @@ impl Supervisor {
             .push(SupervisorEffect::Kill(self.children[at].spec.id.clone()));
     }
 
-    /// Removes the child at index `at`, which has ended for good, and adds the child with the same id that was waiting to replace it, if
-    /// any.
+    /// Removes the child at index `at`, which has ended for good, and adds the child with the same
+    /// id that was waiting to replace it, if any.
     fn ended(&mut self, at: usize) {
         let child = self.children.remove(at);
         self.effects.push(SupervisorEffect::Forget(child.spec.id));

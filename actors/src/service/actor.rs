@@ -1,10 +1,12 @@
-//! The actor of a service. It resolves the service's DNS names, watches its Kubernetes pods, sends health probes, compares the success
-//! rates of endpoints, and decides what share of the traffic each failover level gets.
+//! The actor of a service. It resolves the service's DNS names, watches its Kubernetes pods, sends
+//! health probes, compares the success rates of endpoints, and decides what share of the traffic
+//! each failover level gets.
 //!
-//! The actor reads and writes shared state, so a service keeps working while its actor is busy or restarting: requests eject and test
-//! endpoints themselves, and failover levels keep their traffic shares. A restarted actor continues with the published health states and
-//! addresses. It loses only the counts of consecutive probes that had not yet changed an endpoint's health, and at most one interval of
-//! outlier detection.
+//! The actor reads and writes shared state, so a service keeps working while its actor is busy or
+//! restarting: requests eject and test endpoints themselves, and failover levels keep their traffic
+//! shares. A restarted actor continues with the published health states and addresses. It loses
+//! only the counts of consecutive probes that had not yet changed an endpoint's health, and at most
+//! one interval of outlier detection.
 
 use super::{
     ServiceReport,
@@ -33,12 +35,14 @@ use std::{
 };
 use strum::IntoStaticStr;
 
-/// How often a service's actor checks for ejections that requests have caused, and updates the traffic shares of the failover levels. If a
-/// level fails in between, the balancer avoids it by itself.
+/// How often a service's actor checks for ejections that requests have caused, and updates the
+/// traffic shares of the failover levels. If a level fails in between, the balancer avoids it by
+/// itself.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// After this long without a request, and with all endpoints in rotation, a service's actor checks its endpoints only once per
-/// `RESTING_INTERVAL`. The node sends it [`ServiceCommand::EndpointsChanged`] when requests come again.
+/// After this long without a request, and with all endpoints in rotation, a service's actor checks
+/// its endpoints only once per `RESTING_INTERVAL`. The node sends it
+/// [`ServiceCommand::EndpointsChanged`] when requests come again.
 pub const REST_AFTER: Duration = Duration::from_secs(5);
 const RESTING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -47,25 +51,28 @@ pub trait ServiceEnvironment: Send + Sync + 'static {
     /// Sends a query to the configured DNS servers.
     fn lookup(&self, query: DnsQuery) -> BoxFuture<'static, DnsResponse>;
 
-    /// Returns what is known of the pods of a Kubernetes Service; `None` before the API server's first response.
+    /// Returns what is known of the pods of a Kubernetes Service; `None` before the API server's
+    /// first response.
     fn known_pods(&self, service: &KubernetesService) -> Option<Arc<ServicePods>>;
 
-    /// Waits until a Kubernetes Service's pods differ from `known`. Returns `None` if the node does not watch this Service.
+    /// Waits until a Kubernetes Service's pods differ from `known`. Returns `None` if the node does
+    /// not watch this Service.
     fn next_pods(
         &self,
         service: &KubernetesService,
         known: Option<Arc<ServicePods>>,
     ) -> BoxFuture<'static, Option<Arc<ServicePods>>>;
 
-    /// Replaces the endpoints of the service for requests and in its [`ServiceState`]. Does nothing if another revision
-    /// of the service is in use by then; the actor is told of that separately.
+    /// Replaces the endpoints of the service for requests and in its [`ServiceState`]. Does nothing
+    /// if another revision of the service is in use by then; the actor is told of that separately.
     fn publish(
         &self,
         service: Arc<ServiceConfig>,
         endpoints: Arc<[LocatedEndpoint]>,
     ) -> BoxFuture<'static, ()>;
 
-    /// Among how many nodes this one shares its probes of a service, including itself: 1 for the node that probes at the configured interval.
+    /// Among how many nodes this one shares its probes of a service, including itself: 1 for the
+    /// node that probes at the configured interval.
     fn node_count(&self, service: &str) -> u32;
 
     /// Warns operators that a name has more addresses than are used.
@@ -136,20 +143,23 @@ struct ServiceActor {
     resolver: EndpointList,
     /// The Kubernetes Services for which a task waits for a change of their pods.
     awaited_pods: BTreeSet<KubernetesService>,
-    /// Whether a task is publishing a new list of endpoints. Only one runs at a time, so that an older list never arrives last.
+    /// Whether a task is publishing a new list of endpoints. Only one runs at a time, so that an
+    /// older list never arrives last.
     is_publishing: bool,
     /// The list of endpoints that this actor last handed to the node for use by requests.
     last_published: Option<Arc<[LocatedEndpoint]>>,
     /// The probe state of each endpoint; empty if the service has no health probes.
     healths: BTreeMap<Arc<str>, EndpointHealth>,
-    /// Endpoints to which the last probe could not connect, or which did not respond to it, and when that was.
+    /// Endpoints to which the last probe could not connect, or which did not respond to it, and
+    /// when that was.
     unreachable: BTreeMap<Arc<str>, Instant>,
     outlier: OutlierDetector,
     levels: LevelAllocator,
     verdicts: ServiceReport,
     next_check: Instant,
     last_check: Instant,
-    /// The total number of requests at the last check. `busy_at` is when the service was last active enough to need periodic checks.
+    /// The total number of requests at the last check. `busy_at` is when the service was last
+    /// active enough to need periodic checks.
     picks: u64,
     busy_at: Instant,
 }
@@ -199,7 +209,8 @@ impl ServiceActor {
         actor
     }
 
-    /// Applies the Kubernetes pods that the node already knows, so that no endpoint is missing until the next change.
+    /// Applies the Kubernetes pods that the node already knows, so that no endpoint is missing
+    /// until the next change.
     fn take_known_pods(&mut self, now: Instant) {
         let services: Vec<KubernetesService> = self
             .resolver
@@ -268,7 +279,8 @@ impl ServiceActor {
         }
     }
 
-    /// Starts the pending DNS queries and pod watches of endpoint discovery, and publishes the resulting endpoints.
+    /// Starts the pending DNS queries and pod watches of endpoint discovery, and publishes the
+    /// resulting endpoints.
     fn resolve(&mut self, context: &mut ActorContext<'_, ServiceCommand>) {
         for effect in self.resolver.take_effects() {
             match effect {
@@ -294,8 +306,8 @@ impl ServiceActor {
         self.publish(context);
     }
 
-    /// Hands the discovered endpoints to the node for use by requests, if they differ from those in use. If that has no effect, the next
-    /// periodic check repeats it.
+    /// Hands the discovered endpoints to the node for use by requests, if they differ from those in
+    /// use. If that has no effect, the next periodic check repeats it.
     fn publish(&mut self, context: &mut ActorContext<'_, ServiceCommand>) {
         let endpoints = self.resolver.endpoints();
         if self.is_publishing || *endpoints == self.endpoint_set.located {
@@ -313,8 +325,8 @@ impl ServiceActor {
         self.last_published = Some(Arc::clone(endpoints));
     }
 
-    /// Repeats the queries for hosts that cannot be reached at any of their addresses, neither by the last requests nor
-    /// by probes. Draining endpoints get neither and are ignored.
+    /// Repeats the queries for hosts that cannot be reached at any of their addresses, neither by
+    /// the last requests nor by probes. Draining endpoints get neither and are ignored.
     fn recheck_unreachable_hosts(&mut self, now: Instant) {
         struct HostFailures {
             all_failed: bool,
@@ -474,7 +486,8 @@ impl ServiceActor {
         self.check(now);
     }
 
-    /// Whether the service is idle and healthy, so that periodic checks could find nothing new until a request or a message comes.
+    /// Whether the service is idle and healthy, so that periodic checks could find nothing new
+    /// until a request or a message comes.
     fn is_quiet(&self, picks: u64) -> bool {
         let is_calm = |target: &ServiceEndpoint| target.load.in_flight() == 0;
         picks == self.picks
@@ -496,7 +509,8 @@ impl ServiceActor {
         self.last_check >= self.busy_at + REST_AFTER
     }
 
-    /// Counts new ejections of endpoints, whatever caused them, and updates the traffic shares of the failover levels.
+    /// Counts new ejections of endpoints, whatever caused them, and updates the traffic shares of
+    /// the failover levels.
     fn check(&mut self, now: Instant) {
         let verdicts = self.state.report(now);
         let is_out = |report: &EndpointReport| {
@@ -507,7 +521,8 @@ impl ServiceActor {
         };
         for report in verdicts.endpoints.iter().filter(|report| is_out(report)) {
             let previous = self.verdicts.endpoint(&report.endpoint);
-            // A failed test counts as another ejection, even if the half-open state was never observed.
+            // A failed test counts as another ejection, even if the half-open state was never
+            // observed.
             let is_new = previous
                 .is_none_or(|previous| !is_out(previous) || report.times_out > previous.times_out);
             if let (true, Some(reason)) = (is_new, report.why) {
@@ -524,7 +539,8 @@ impl ServiceActor {
     }
 }
 
-/// Returns how long ago the last request to the endpoint failed to connect; `None` if that request had any other outcome.
+/// Returns how long ago the last request to the endpoint failed to connect; `None` if that request
+/// had any other outcome.
 fn unreachable_for(load: &EndpointState, now: Instant) -> Option<Duration> {
     let (failure, age) = load.last_failure(now)?;
     (load.is_failing() && failure == EndpointFailure::Connect).then_some(age)
@@ -533,7 +549,8 @@ fn unreachable_for(load: &EndpointState, now: Instant) -> Option<Duration> {
 impl ActorLogic for ServiceActor {
     type Message = ServiceCommand;
 
-    /// The most concurrent tasks of a service's actor: enough for one probe per endpoint and one DNS query per name in most services.
+    /// The most concurrent tasks of a service's actor: enough for one probe per endpoint and one
+    /// DNS query per name in most services.
     const TASKS_MAX: usize = 512;
 
     fn handle(&mut self, command: ServiceCommand, context: &mut ActorContext<'_, ServiceCommand>) {
@@ -560,8 +577,8 @@ impl ActorLogic for ServiceActor {
             ServiceCommand::Published => {
                 self.is_publishing = false;
                 self.apply_changes(context);
-                // Endpoints found during the publication are published at once. A publication without effect is
-                // repeated at the next check.
+                // Endpoints found during the publication are published at once. A publication
+                // without effect is repeated at the next check.
                 if self.last_published.as_ref() != Some(self.resolver.endpoints()) {
                     self.publish(context);
                 }

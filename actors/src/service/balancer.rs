@@ -1,15 +1,17 @@
 //! Picks an endpoint for a request from the published state of all endpoints and one random number.
 //!
-//! Endpoints are grouped into levels: by priority, and within a priority by distance. [`LevelAllocator`] decides what
-//! share of the traffic each level gets, and publishes it here in one word. A pick draws a level by these shares and
-//! then an endpoint within the level.
+//! Endpoints are grouped into levels: by priority, and within a priority by distance.
+//! [`LevelAllocator`] decides what share of the traffic each level gets, and publishes it here in
+//! one word. A pick draws a level by these shares and then an endpoint within the level.
 //!
-//! All balancing methods prefer endpoints in the same order: usable ones that this request has not tried; then ones
-//! that it has tried; and if none is usable, all of them, because sending requests to endpoints that seem broken is
-//! better than refusing them all. For each step all levels are searched before the next one begins, so a level that has
-//! just failed causes no errors. Draining endpoints come last.
+//! All balancing methods prefer endpoints in the same order: usable ones that this request has not
+//! tried; then ones that it has tried; and if none is usable, all of them, because sending requests
+//! to endpoints that seem broken is better than refusing them all. For each step all levels are
+//! searched before the next one begins, so a level that has just failed causes no errors. Draining
+//! endpoints come last.
 //!
-//! A pick allocates nothing and takes no lock. It does not count the request; [`EndpointState::admit`] does.
+//! A pick allocates nothing and takes no lock. It does not count the request;
+//! [`EndpointState::admit`] does.
 
 mod level;
 mod level_allocator;
@@ -39,14 +41,15 @@ use std::{
 };
 use strum::VariantArray;
 
-/// Mixed into a request's hash key before the failover level is chosen, so that the choice of endpoint is independent of the choice of
-/// level.
+/// Mixed into a request's hash key before the failover level is chosen, so that the choice of
+/// endpoint is independent of the choice of level.
 const LEVEL_SALT: u64 = 0x1d8e_4e27_c47d_124f;
 
 /// An endpoint as it is passed to a balancer.
 #[derive(Clone, Debug)]
 pub struct BalancerTarget {
-    /// The endpoint's share of the requests relative to the other endpoints. An endpoint with 0 gets none, unless all have 0.
+    /// The endpoint's share of the requests relative to the other endpoints. An endpoint with 0
+    /// gets none, unless all have 0.
     pub weight: u32,
     /// The endpoint's id for hashing. Must be the same across reloads and on every node.
     pub id: u64,
@@ -61,13 +64,15 @@ pub struct BalancerTarget {
 pub struct EndpointRank {
     pub priority: u16,
     pub locality: Locality,
-    /// Whether the nodes of the endpoint's region report that the region has too few usable endpoints. Other regions at the same distance
-    /// are then preferred. The endpoint's own state is not affected.
+    /// Whether the nodes of the endpoint's region report that the region has too few usable
+    /// endpoints. Other regions at the same distance are then preferred. The endpoint's own state
+    /// is not affected.
     pub is_region_degraded: bool,
 }
 
-/// Endpoints that a request was already sent to, as one bit each. Endpoints whose indexes differ by a multiple of 128
-/// share a bit, so at worst a pick passes over an endpoint that it would have preferred.
+/// Endpoints that a request was already sent to, as one bit each. Endpoints whose indexes differ by
+/// a multiple of 128 share a bit, so at worst a pick passes over an endpoint that it would have
+/// preferred.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TriedEndpoints(u128);
 
@@ -85,7 +90,8 @@ impl TriedEndpoints {
 /// Picks among the endpoints of one revision of a service.
 #[derive(Debug)]
 pub struct Balancer {
-    /// The failover levels: the endpoints grouped by priority and distance, the preferred level first. No level is empty.
+    /// The failover levels: the endpoints grouped by priority and distance, the preferred level
+    /// first. No level is empty.
     levels: Box<[EndpointLevel]>,
     /// The share of traffic that each failover level gets, as a packed [`LevelShares`].
     shares: AtomicU64,
@@ -95,8 +101,8 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// Creates a balancer whose failover levels get traffic shares that follow from the current state of the endpoints. Later shares are
-    /// set by [`Balancer::set_shares`].
+    /// Creates a balancer whose failover levels get traffic shares that follow from the current
+    /// state of the endpoints. Later shares are set by [`Balancer::set_shares`].
     pub fn new(
         balance: &BalancePolicy,
         spread: &SpreadPolicy,
@@ -148,8 +154,9 @@ impl Balancer {
         balancer
     }
 
-    /// The endpoint for a request, as its index in the list passed to [`Balancer::new`]. `None` only if that list is
-    /// empty. `key` is the hashed key for a hashing balancer; without one it picks at random.
+    /// The endpoint for a request, as its index in the list passed to [`Balancer::new`]. `None`
+    /// only if that list is empty. `key` is the hashed key for a hashing balancer; without one it
+    /// picks at random.
     pub fn pick(
         &self,
         chance: u64,
@@ -268,7 +275,8 @@ impl Balancer {
         self.shares.store(shares.0, Relaxed);
     }
 
-    /// Returns the total, non-draining and healthy endpoint weight of each failover level, the preferred level first.
+    /// Returns the total, non-draining and healthy endpoint weight of each failover level, the
+    /// preferred level first.
     pub fn capacities(&self, now: Instant) -> Vec<LevelCapacity> {
         self.levels
             .iter()
@@ -276,14 +284,16 @@ impl Balancer {
             .collect()
     }
 
-    /// Returns the index of an endpoint's failover level, 0 for the preferred one; `None` if the endpoint has no weight. Used by `explain`.
+    /// Returns the index of an endpoint's failover level, 0 for the preferred one; `None` if the
+    /// endpoint has no weight. Used by `explain`.
     pub fn level_of(&self, endpoint: usize) -> Option<usize> {
         self.levels
             .iter()
             .position(|level| level.candidate(endpoint).is_some())
     }
 
-    /// Returns the fraction of its configured weight that an endpoint has at `now`: below 1 during its slow start, 0 if it has no weight.
+    /// Returns the fraction of its configured weight that an endpoint has at `now`: below 1 during
+    /// its slow start, 0 if it has no weight.
     pub fn slow_start_factor(&self, endpoint: usize, now: Instant) -> f64 {
         let candidate = self
             .levels
@@ -300,8 +310,9 @@ impl Balancer {
             .is_some_and(|candidate| candidate.is_draining())
     }
 
-    /// Takes over state from the balancer of the previous configuration: endpoints drained by an operator stay drained, failover levels
-    /// keep their traffic shares if their ranks are unchanged, and new endpoints get a slow start, unless all endpoints are new.
+    /// Takes over state from the balancer of the previous configuration: endpoints drained by an
+    /// operator stay drained, failover levels keep their traffic shares if their ranks are
+    /// unchanged, and new endpoints get a slow start, unless all endpoints are new.
     pub fn inherit_from(&self, before: &Self, now: Instant) {
         let candidates = |balancer: &'_ Self| -> Vec<(u64, bool)> {
             balancer
@@ -351,7 +362,8 @@ impl PickRandom {
     }
 }
 
-/// The finaliser of splitmix64: every bit of the input changes half the bits of the output on average.
+/// The finaliser of splitmix64: every bit of the input changes half the bits of the output on
+/// average.
 fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

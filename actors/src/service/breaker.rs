@@ -1,12 +1,14 @@
-//! Limits that the endpoints of one service share: requests in flight, when an endpoint is taken out of rotation, and
-//! how many may be out at the same time.
+//! Limits that the endpoints of one service share: requests in flight, when an endpoint is taken
+//! out of rotation, and how many may be out at the same time.
 //!
-//! A [`Breaker`] belongs to a service and is kept across reloads; every [`EndpointState`] of the service refers to it. Only requests use
-//! it, so it works without any actor. It counts the endpoints that are out of rotation, and the count is updated in the same step as an
-//! endpoint's rotation state.
+//! A [`Breaker`] belongs to a service and is kept across reloads; every [`EndpointState`] of the
+//! service refers to it. Only requests use it, so it works without any actor. It counts the
+//! endpoints that are out of rotation, and the count is updated in the same step as an endpoint's
+//! rotation state.
 //!
-//! An endpoint can be out of rotation in two ways. An ejected endpoint gets requests only if no other endpoint is left. An endpoint whose
-//! breaker is open gets none at all; that happens only if `error_ratio` is configured.
+//! An endpoint can be out of rotation in two ways. An ejected endpoint gets requests only if no
+//! other endpoint is left. An endpoint whose breaker is open gets none at all; that happens only if
+//! `error_ratio` is configured.
 
 use super::{
     balancer::TriedEndpoints,
@@ -27,18 +29,21 @@ use std::{
 /// Without an outlier policy, earlier ejections are forgotten after this time.
 const FORGET: Duration = Duration::from_secs(10);
 
-/// The circuit breaker of one service: the limits on requests in flight and on ejections that all its endpoints share.
+/// The circuit breaker of one service: the limits on requests in flight and on ejections that all
+/// its endpoints share.
 #[derive(Debug)]
 pub struct Breaker {
     rules: ArcSwap<BreakerRules>,
     // Copies of the rules that nearly every request reads.
     endpoint_max: AtomicU32,
-    /// The length of the error ratio's window in milliseconds; zero if no error ratio is configured.
+    /// The length of the error ratio's window in milliseconds; zero if no error ratio is
+    /// configured.
     error_window_millis: AtomicU32,
     counts: BreakerCounters,
 }
 
-/// A breaker's counters and their limits. Requests write them, so they have a cache line of their own.
+/// A breaker's counters and their limits. Requests write them, so they have a cache line of their
+/// own.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct BreakerCounters {
@@ -85,14 +90,16 @@ impl fmt::Display for BreakerRefusal {
     }
 }
 
-/// Whether taking an endpoint out of rotation is subject to the limit on how many of a service's endpoints may be ejected.
+/// Whether taking an endpoint out of rotation is subject to the limit on how many of a service's
+/// endpoints may be ejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum EjectionBound {
     Share,
     None,
 }
 
-/// Counts one request against a circuit breaker's limit on requests in flight or waiting for a connection, until it is dropped.
+/// Counts one request against a circuit breaker's limit on requests in flight or waiting for a
+/// connection, until it is dropped.
 #[derive(Debug)]
 #[must_use]
 pub struct Permit(Option<(Arc<Breaker>, PermitKind)>);
@@ -103,11 +110,12 @@ enum PermitKind {
     Waiting,
 }
 
-/// Finds an endpoint that admits the request: asks `pick` for one, and for another one while endpoints refuse. `tried`
-/// are the endpoints that the request was sent to before.
+/// Finds an endpoint that admits the request: asks `pick` for one, and for another one while
+/// endpoints refuse. `tried` are the endpoints that the request was sent to before.
 ///
-/// If every candidate has refused, a half-open endpoint gets the request despite its limit, because there is no better
-/// one. A full or open endpoint does not; then the most important refusal is returned.
+/// If every candidate has refused, a half-open endpoint gets the request despite its limit, because
+/// there is no better one. A full or open endpoint does not; then the most important refusal is
+/// returned.
 pub fn pick_and_admit<'a>(
     tried: TriedEndpoints,
     now: Instant,
@@ -170,8 +178,9 @@ impl Breaker {
         }
     }
 
-    /// Applies new circuit breaker and outlier policies. Endpoints that are out of rotation stay out for their original time. The maximum
-    /// number of ejected endpoints changes with the next [`Breaker::set_endpoints`].
+    /// Applies new circuit breaker and outlier policies. Endpoints that are out of rotation stay
+    /// out for their original time. The maximum number of ejected endpoints changes with the next
+    /// [`Breaker::set_endpoints`].
     pub fn reconfigure(&self, breaker: &BreakerPolicy, outlier: Option<&OutlierPolicy>) {
         self.rules.store(Arc::new(BreakerRules {
             breaker: breaker.clone(),
@@ -194,13 +203,15 @@ impl Breaker {
         self.counts.waiting_max.store(breaker.max_waiting, Relaxed);
     }
 
-    /// Calculates from the number of endpoints how many may be ejected. Failed requests alone may eject no more than `max_ejection_percent`
-    /// of them, must leave `min_healthy`, and must leave the share `panic`. Below that share the balancer ignores health, so one more
-    /// ejection would bring all endpoints back.
+    /// Calculates from the number of endpoints how many may be ejected. Failed requests alone may
+    /// eject no more than `max_ejection_percent` of them, must leave `min_healthy`, and must leave
+    /// the share `panic`. Below that share the balancer ignores health, so one more ejection would
+    /// bring all endpoints back.
     pub fn set_endpoints(&self, endpoints: usize, panic: Ratio) {
         let rules = self.rules.load();
         let out_max = rules.outlier.as_ref().map_or(0, |policy| {
-            // Compensates for the rounding of binary fractions, so that a percentage of a whole number is exact.
+            // Compensates for the rounding of binary fractions, so that a percentage of a whole
+            // number is exact.
             const NOISE: f64 = 1e-6;
             let share = (endpoints as f64 * policy.max_ejection_percent.0 + NOISE).floor() as usize;
             let kept = (endpoints as f64 * panic.0 - NOISE).ceil() as usize;
@@ -211,7 +222,8 @@ impl Breaker {
             .store(u32::try_from(out_max).unwrap_or(u32::MAX), Relaxed);
     }
 
-    /// Counts a request of the service until the permit is dropped. Without a limit nothing is counted.
+    /// Counts a request of the service until the permit is dropped. Without a limit nothing is
+    /// counted.
     pub fn acquire_request(self: &Arc<Self>) -> Result<Permit, BreakerRefusal> {
         self.permit(PermitKind::InFlight)
             .ok_or(BreakerRefusal::ServiceFull)
@@ -283,7 +295,8 @@ impl Breaker {
         self.rules.load().breaker.half_open
     }
 
-    /// Returns the milliseconds that an endpoint has to stay in rotation for each of its earlier ejections to be forgotten.
+    /// Returns the milliseconds that an endpoint has to stay in rotation for each of its earlier
+    /// ejections to be forgotten.
     pub(super) fn forget_after_millis(&self) -> u32 {
         millis(
             self.rules
@@ -306,8 +319,9 @@ impl Breaker {
         total >= errors.min_requests && f64::from(failed) >= f64::from(total) * errors.ratio.0
     }
 
-    /// How long an endpoint is out of rotation for the `times`th time in a row, in milliseconds. For an open breaker the time doubles, for
-    /// an ejection it grows linearly, as in Envoy. `chance` is random bits for the jitter that is added.
+    /// How long an endpoint is out of rotation for the `times`th time in a row, in milliseconds.
+    /// For an open breaker the time doubles, for an ejection it grows linearly, as in Envoy.
+    /// `chance` is random bits for the jitter that is added.
     pub(super) fn out_duration_millis(&self, open: bool, times: u32, chance: u64) -> u32 {
         let rules = self.rules.load();
         let (length, jitter) = match (&rules.breaker.errors, &rules.outlier) {

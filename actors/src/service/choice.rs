@@ -1,11 +1,14 @@
-//! Decides which of a route's services gets a request, and whether the request is bound to one of its endpoints.
+//! Decides which of a route's services gets a request, and whether the request is bound to one of
+//! its endpoints.
 //!
-//! The order is: a session or an authenticated connection, else the caller's cookie or the weights, and then the fallbacks for as long as
-//! a service cannot be used. A side of a split passes on only its own share, and never to another side. The balancer picks the endpoint.
+//! The order is: a session or an authenticated connection, else the caller's cookie or the weights,
+//! and then the fallbacks for as long as a service cannot be used. A side of a split passes on only
+//! its own share, and never to another side. The balancer picks the endpoint.
 
 use super::TriedEndpoints;
 
-/// The services that may answer a request: the sides of the route's split, followed by its fallbacks.
+/// The services that may answer a request: the sides of the route's split, followed by its
+/// fallbacks.
 pub trait Destinations {
     fn sides(&self) -> usize;
     fn count(&self) -> usize;
@@ -87,9 +90,11 @@ pub fn choose(all: &impl Destinations, start: Start) -> Choice {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Affinity {
     None,
-    /// A hash, or the id of an endpoint. The balancer follows it as long as that endpoint is in rotation.
+    /// A hash, or the id of an endpoint. The balancer follows it as long as that endpoint is in
+    /// rotation.
     Prefer(u64),
-    /// The endpoint with this id, also while it is ejected for its responses. The request moves if the endpoint leaves or is unreachable.
+    /// The endpoint with this id, also while it is ejected for its responses. The request moves if
+    /// the endpoint leaves or is unreachable.
     Hold(u64),
     /// The endpoint with this id, or none.
     Require(u64),
@@ -114,8 +119,8 @@ impl Affinity {
         matches!(self, Self::Hold(_) | Self::Require(_))
     }
 
-    /// Returns the position in `ids` of the request's endpoint. `is_lost` says whether an endpoint is leaving or unreachable, and `balance`
-    /// is the balancer's pick.
+    /// Returns the position in `ids` of the request's endpoint. `is_lost` says whether an endpoint
+    /// is leaving or unreachable, and `balance` is the balancer's pick.
     pub fn endpoint(
         self,
         ids: &[u64],

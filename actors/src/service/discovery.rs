@@ -1,15 +1,16 @@
 //! Determines the addresses of a name from DNS responses.
 //!
-//! A name is queried for its IPv4 and IPv6 addresses, or for SRV records and then for the addresses of each target.
-//! Each query is repeated when its response expires (`discovery/dns_lookup.rs`). All responses together determine the set
-//! of addresses, whatever order they arrive in.
+//! A name is queried for its IPv4 and IPv6 addresses, or for SRV records and then for the addresses
+//! of each target.
+//! Each query is repeated when its response expires (`discovery/dns_lookup.rs`). All responses
+//! together determine the set of addresses, whatever order they arrive in.
 //!
-//! DNS fails more often than the endpoints behind it. A failed or empty response therefore never removes an address,
-//! and a response that the name does not exist does so only after a while. An address that is missing from a response
-//! with other addresses is removed.
+//! DNS fails more often than the endpoints behind it. A failed or empty response therefore never
+//! removes an address, and a response that the name does not exist does so only after a while. An
+//! address that is missing from a response with other addresses is removed.
 //!
-//! Nothing here sends queries or waits: [`DiscoveryEffect::Lookup`] says what to query, and [`Discovery::observe`]
-//! takes the result.
+//! Nothing here sends queries or waits: [`DiscoveryEffect::Lookup`] says what to query, and
+//! [`Discovery::observe`] takes the result.
 
 mod dns_lookup;
 mod dns_records;
@@ -29,29 +30,31 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Most addresses that are used of one name. If there are more, those already in use stay, then the lowest ones are
-/// added.
+/// Most addresses that are used of one name. If there are more, those already in use stay, then the
+/// lowest ones are added.
 pub const ADDRESSES_MAX: usize = 256;
 
 /// Most targets of SRV records whose addresses are queried.
 pub const TARGETS_MAX: usize = 64;
 
-/// How long discovery waits for all initial DNS responses before it publishes addresses. The addresses of a name then appear together, and
-/// none counts as newer than the others.
+/// How long discovery waits for all initial DNS responses before it publishes addresses. The
+/// addresses of a name then appear together, and none counts as newer than the others.
 const FIRST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A discovered address with its attributes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DiscoveredAddress {
     pub address: SocketAddr,
-    /// The same endpoint's address of the other IP version, if the host has exactly one of each. Used if nothing
-    /// responds at `address`, for example because a program listens only on `::1`.
+    /// The same endpoint's address of the other IP version, if the host has exactly one of each.
+    /// Used if nothing responds at `address`, for example because a program listens only on `::1`.
     pub fallback_address: Option<SocketAddr>,
-    /// The host name for TLS: the queried name, or the target of its SRV record without the trailing dot.
+    /// The host name for TLS: the queried name, or the target of its SRV record without the
+    /// trailing dot.
     pub host: Arc<str>,
     /// The address's failover priority: that of its SRV record, or 0 without one.
     pub priority: u16,
-    /// The address's balancing weight, at least 1. An SRV record with weight 0 gets next to nothing if others have more.
+    /// The address's balancing weight, at least 1. An SRV record with weight 0 gets next to nothing
+    /// if others have more.
     pub weight: u32,
 }
 
@@ -64,7 +67,8 @@ pub enum DiscoveryEffect {
     Changed(DiscoveredAddress),
     /// The address gets no new requests. Its connections end within the pool's drain time.
     Removed(SocketAddr),
-    /// The DNS name has more addresses or SRV targets than are used. Reported once until the number falls.
+    /// The DNS name has more addresses or SRV targets than are used. Reported once until the number
+    /// falls.
     TooMany {
         found: usize,
         used: usize,
@@ -90,7 +94,8 @@ pub enum DiscoveryState {
     Unknown,
     /// The latest responses to all DNS queries for the name are valid.
     Fresh,
-    /// A DNS query has been failing since `since`, for the reason `why`. The last known addresses are used.
+    /// A DNS query has been failing since `since`, for the reason `why`. The last known addresses
+    /// are used.
     Stale { since: Instant, why: Arc<str> },
     /// There is no address: none was ever found, or the name has not existed for too long.
     Empty { since: Instant, why: Arc<str> },
@@ -105,8 +110,9 @@ pub struct Discovery {
     lookups: BTreeMap<DnsQuery, DnsLookup>,
     /// The addresses in use, sorted by priority and address.
     found: Vec<DiscoveredAddress>,
-    /// For SRV lookups, the DNS records from which the addresses in `found` were derived. If `outdated` is set, they are still used because
-    /// no address of the new SRV targets is known yet.
+    /// For SRV lookups, the DNS records from which the addresses in `found` were derived. If
+    /// `outdated` is set, they are still used because no address of the new SRV targets is known
+    /// yet.
     found_by: KnownRecords,
     outdated: bool,
     has_too_many: bool,
@@ -141,8 +147,8 @@ impl Discovery {
         Self::resume(name, mode, policy, &KnownRecords::new(), now)
     }
 
-    /// Starts with the DNS records of a previous instance and repeats all queries at once. Addresses from these records are not reported as
-    /// added.
+    /// Starts with the DNS records of a previous instance and repeats all queries at once.
+    /// Addresses from these records are not reported as added.
     pub fn resume(
         name: Arc<str>,
         mode: DiscoveryMode,
@@ -172,8 +178,9 @@ impl Discovery {
         discovery
     }
 
-    /// Applies the result of a DNS query. `chance` is random bits that jitter the next query, so that nodes do not query at the same time.
-    /// Results of queries that are no longer needed are ignored.
+    /// Applies the result of a DNS query. `chance` is random bits that jitter the next query, so
+    /// that nodes do not query at the same time. Results of queries that are no longer needed are
+    /// ignored.
     pub fn observe(&mut self, query: &DnsQuery, response: DnsResponse, now: Instant, chance: u64) {
         let Some(lookup) = self.lookups.get_mut(query) else {
             return;
@@ -191,7 +198,8 @@ impl Discovery {
             .min()
     }
 
-    /// Starts the DNS queries that are due. A query without a response for too long counts as failed. `chance` is random bits for jitter.
+    /// Starts the DNS queries that are due. A query without a response for too long counts as
+    /// failed. `chance` is random bits for jitter.
     pub fn expire(&mut self, now: Instant, chance: u64) {
         for (query, lookup) in &mut self.lookups {
             if lookup.expire(&self.policy, now, chance) {
@@ -201,8 +209,9 @@ impl Discovery {
         self.update(now);
     }
 
-    /// Repeats all queries at the next call of `expire`, even if their responses are still valid, but not more often
-    /// than `ttl_min` allows. Called when all connections to an address fail, because the name may have moved.
+    /// Repeats all queries at the next call of `expire`, even if their responses are still valid,
+    /// but not more often than `ttl_min` allows. Called when all connections to an address fail,
+    /// because the name may have moved.
     pub fn refresh_soon(&mut self, now: Instant) {
         for lookup in self.lookups.values_mut() {
             lookup.ask_soon(&self.policy, now);
@@ -219,7 +228,8 @@ impl Discovery {
         self.update(now);
     }
 
-    /// Takes the pending actions, such as DNS queries to send, which the caller has to carry out in this order.
+    /// Takes the pending actions, such as DNS queries to send, which the caller has to carry out in
+    /// this order.
     pub fn take_effects(&mut self) -> Vec<DiscoveryEffect> {
         std::mem::take(&mut self.effects)
     }
@@ -229,8 +239,8 @@ impl Discovery {
         &self.found
     }
 
-    /// Returns the DNS records with which a restarted discovery can continue. There are none until the first responses have been applied
-    /// together.
+    /// Returns the DNS records with which a restarted discovery can continue. There are none until
+    /// the first responses have been applied together.
     pub fn known(&self) -> impl Iterator<Item = (&DnsQuery, &[DnsRecord])> {
         let settled = self
             .lookups
@@ -255,8 +265,8 @@ impl Discovery {
     }
 
     pub fn state(&self) -> DiscoveryState {
-        // Reports the problem that keeps old records in use before one that only leaves records missing. That a name
-        // has no addresses of one IP version matters least.
+        // Reports the problem that keeps old records in use before one that only leaves records
+        // missing. That a name has no addresses of one IP version matters least.
         let weight = |lookup: &DnsLookup| {
             (
                 lookup.records().is_empty(),
@@ -289,7 +299,8 @@ impl Discovery {
         }
     }
 
-    /// Whether all addresses in use come from current DNS responses, and none is only kept because a query is failing.
+    /// Whether all addresses in use come from current DNS responses, and none is only kept because
+    /// a query is failing.
     fn is_complete(&self) -> bool {
         let roots_fresh = match self.mode {
             DiscoveryMode::SrvRecords => self
@@ -327,8 +338,8 @@ impl Discovery {
             && !self.found.is_empty()
             && self.is_incomplete(now)
         {
-            // All targets are new, for example after a rollout. The previous addresses stay in use until one of the new
-            // targets has an address.
+            // All targets are new, for example after a rollout. The previous addresses stay in use
+            // until one of the new targets has an address.
             self.outdated = true;
             return;
         }
@@ -387,7 +398,8 @@ impl Discovery {
             .any(|(query, lookup)| query.kind != DnsRecordType::Srv && unknown(lookup))
     }
 
-    /// Adds new queries, which are due at once, and removes those for targets that are no longer listed.
+    /// Adds new queries, which are due at once, and removes those for targets that are no longer
+    /// listed.
     fn update_queries(&mut self, now: Instant) {
         self.update_queries_from(&KnownRecords::new(), now);
     }
@@ -429,8 +441,8 @@ impl Discovery {
         }
     }
 
-    /// Drops a host's cached A or AAAA records if DNS says that it has none of that type while it has addresses of the other type. Such an
-    /// empty response is final and not a problem.
+    /// Drops a host's cached A or AAAA records if DNS says that it has none of that type while it
+    /// has addresses of the other type. Such an empty response is final and not a problem.
     fn forget_missing_families(&mut self) {
         let known = |lookup: &DnsLookup| {
             matches!(lookup.state(), LookupState::Fresh | LookupState::Failing)
@@ -516,7 +528,8 @@ impl Discovery {
             }
             DiscoveryMode::SrvRecords => {
                 let srv_targets = self.srv_targets();
-                // Beside heavier records, a weight of 0 becomes 1 and the others are multiplied by 100.
+                // Beside heavier records, a weight of 0 becomes 1 and the others are multiplied
+                // by 100.
                 let mixed = srv_targets.iter().any(|service| service.weight == 0)
                     && srv_targets.iter().any(|service| service.weight > 0);
                 let weight = |weight: u16| {
@@ -595,8 +608,8 @@ impl Discovery {
         addresses
     }
 
-    /// The second address of a host that has exactly one of each IP version. With more it is unknown which belong
-    /// together.
+    /// The second address of a host that has exactly one of each IP version. With more it is
+    /// unknown which belong together.
     fn other_family_address(&self, host: &str) -> Option<IpAddr> {
         let records: Vec<&[DnsRecord]> = self
             .lookups_of(host)
@@ -611,8 +624,9 @@ impl Discovery {
         }
     }
 
-    /// Whether the addresses of both IP versions lead to the same endpoint. For the local machine they always do: a
-    /// program may listen on one of them only, and the other would be an endpoint that does not exist.
+    /// Whether the addresses of both IP versions lead to the same endpoint. For the local machine
+    /// they always do: a program may listen on one of them only, and the other would be an endpoint
+    /// that does not exist.
     fn joins_families(&self, host: &str) -> bool {
         match self.policy.family {
             AddressFamily::Auto => true,

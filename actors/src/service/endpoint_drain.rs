@@ -1,9 +1,10 @@
 //! Drains one endpoint on an operator's command, or returns it to service.
 //!
-//! The command is stored in the endpoint's [`EndpointState`](super::EndpointState), where the balancer reads it. It works without the
-//! service's actor, and lasts across reloads and restarts of the actor until an operator ends it or the endpoint leaves the service. A
-//! draining endpoint gets requests only if no other endpoint is left. Draining the last healthy endpoint would therefore send its requests
-//! to unhealthy ones, and is refused without `force`.
+//! The command is stored in the endpoint's [`EndpointState`](super::EndpointState), where the
+//! balancer reads it. It works without the service's actor, and lasts across reloads and restarts
+//! of the actor until an operator ends it or the endpoint leaves the service. A draining endpoint
+//! gets requests only if no other endpoint is left. Draining the last healthy endpoint would
+//! therefore send its requests to unhealthy ones, and is refused without `force`.
 
 use super::service_state::{EndpointSet, ServiceEndpoint, ServiceState};
 use std::time::Instant;
@@ -37,7 +38,8 @@ pub enum DrainError {
 }
 
 impl ServiceState {
-    /// Begins or ends draining an endpoint on an operator's command. The caller should then wake the service's actor.
+    /// Begins or ends draining an endpoint on an operator's command. The caller should then wake
+    /// the service's actor.
     pub fn drain(
         &self,
         endpoint: &str,

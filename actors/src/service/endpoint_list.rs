@@ -1,13 +1,14 @@
 //! Determines the endpoints of a service from its configuration, from DNS and from Kubernetes.
 //!
-//! An endpoint that is configured with an address is used as it is. One with a name becomes one endpoint for each address of the name.
-//! Until an address is known, the endpoint stays in the list by its name, and each connection looks the name up, so that a service works
-//! from the start. SRV records add endpoints of their own; until they are known there is nothing in their place. The same holds for the
-//! pods of a Kubernetes Service.
+//! An endpoint that is configured with an address is used as it is. One with a name becomes one
+//! endpoint for each address of the name. Until an address is known, the endpoint stays in the list
+//! by its name, and each connection looks the name up, so that a service works from the start. SRV
+//! records add endpoints of their own; until they are known there is nothing in their place. The
+//! same holds for the pods of a Kubernetes Service.
 //!
-//! The list is in the order of the configuration, and for each name in the order of its [`Discovery`], whatever order
-//! DNS replies arrive in. [`EndpointListEffect::Lookup`] says what to look up, and [`EndpointList::observe`] takes the
-//! result.
+//! The list is in the order of the configuration, and for each name in the order of its
+//! [`Discovery`], whatever order DNS replies arrive in. [`EndpointListEffect::Lookup`] says what to
+//! look up, and [`EndpointList::observe`] takes the result.
 
 mod pod_source;
 
@@ -25,9 +26,11 @@ use std::{collections::HashSet, net::SocketAddr, sync::Arc, time::Instant};
 /// An endpoint and its address.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct LocatedEndpoint {
-    /// The endpoint as configured or given by an SRV record. Its host is the name for TLS and the `Host` header, whatever the address is.
+    /// The endpoint as configured or given by an SRV record. Its host is the name for TLS and the
+    /// `Host` header, whatever the address is.
     pub endpoint: Endpoint,
-    /// The address to connect to; `None` for a Unix socket, and if each connection has to look the host up.
+    /// The address to connect to; `None` for a Unix socket, and if each connection has to look the
+    /// host up.
     pub address: Option<SocketAddr>,
     /// The endpoint's address of the other IP version, tried if the first does not respond.
     pub fallback_address: Option<SocketAddr>,
@@ -43,8 +46,8 @@ impl LocatedEndpoint {
         }
     }
 
-    /// The name that operators see and that hashing uses: `host@address:port` for an address found by DNS, otherwise
-    /// `host:port`.
+    /// The name that operators see and that hashing uses: `host@address:port` for an address found
+    /// by DNS, otherwise `host:port`.
     pub fn name(&self) -> String {
         match self.address {
             Some(address) if self.endpoint.address().is_none() => {
@@ -59,7 +62,8 @@ impl LocatedEndpoint {
 pub enum EndpointListEffect {
     /// Send this DNS query and pass the result to [`EndpointList::observe`].
     Lookup(DnsQuery),
-    /// The complete new list of endpoints. May be empty if all endpoints come from SRV records or are pods.
+    /// The complete new list of endpoints. May be empty if all endpoints come from SRV records or
+    /// are pods.
     Endpoints(Arc<[LocatedEndpoint]>),
     /// A name has more addresses or targets than are used. Reported once until the number falls.
     TooMany {
@@ -112,14 +116,16 @@ impl EndpointList {
 
     /// Applies a reload. DNS records of names that remain are kept.
     pub fn reconfigure(&mut self, service: &ServiceConfig, now: Instant) {
-        // Records are kept by name and type, so they also apply if the name is now used for something else.
+        // Records are kept by name and type, so they also apply if the name is now used for
+        // something else.
         let known = self.known();
         self.set_sources(service, &known, now);
         self.update();
     }
 
-    /// Applies the response to a DNS query. `chance` is random bits that jitter the next query, so that nodes do not query at the same
-    /// time. Responses for names that are no longer needed are ignored.
+    /// Applies the response to a DNS query. `chance` is random bits that jitter the next query, so
+    /// that nodes do not query at the same time. Responses for names that are no longer needed are
+    /// ignored.
     pub fn observe(&mut self, query: &DnsQuery, response: &DnsResponse, now: Instant, chance: u64) {
         for discovery in self
             .sources
@@ -183,8 +189,8 @@ impl EndpointList {
         self.update();
     }
 
-    /// Looks up the names that lead to `host` sooner, within the limits of the policy. Called when no connection to the
-    /// host succeeds, because it may have moved.
+    /// Looks up the names that lead to `host` sooner, within the limits of the policy. Called when
+    /// no connection to the host succeeds, because it may have moved.
     pub fn refresh_host_soon(&mut self, host: &str, now: Instant) {
         for discovery in self
             .sources
@@ -199,7 +205,8 @@ impl EndpointList {
         }
     }
 
-    /// Takes the pending actions, such as DNS queries to send, which the caller has to carry out in this order.
+    /// Takes the pending actions, such as DNS queries to send, which the caller has to carry out in
+    /// this order.
     pub fn take_effects(&mut self) -> Vec<EndpointListEffect> {
         std::mem::take(&mut self.effects)
     }
@@ -220,7 +227,8 @@ impl EndpointList {
         })
     }
 
-    /// Returns the DNS records of all the service's names, with which a new endpoint list can continue after a restart or reload.
+    /// Returns the DNS records of all the service's names, with which a new endpoint list can
+    /// continue after a restart or reload.
     pub fn known(&self) -> KnownRecords {
         let all = self
             .sources
@@ -231,7 +239,8 @@ impl EndpointList {
             .collect()
     }
 
-    /// Sets up the sources of the service's endpoints from its configuration: fixed addresses, DNS names, SRV lookups and Kubernetes pods.
+    /// Sets up the sources of the service's endpoints from its configuration: fixed addresses, DNS
+    /// names, SRV lookups and Kubernetes pods.
     fn set_sources(&mut self, service: &ServiceConfig, known: &KnownRecords, now: Instant) {
         let policy = &service.discovery;
         let known_pods: Vec<(KubernetesService, Arc<ServicePods>)> = self
@@ -286,7 +295,8 @@ impl EndpointList {
         }
     }
 
-    /// Collects the DNS queries and warnings of all host names as pending effects, and adds the list of endpoints if it has changed.
+    /// Collects the DNS queries and warnings of all host names as pending effects, and adds the
+    /// list of endpoints if it has changed.
     fn update(&mut self) {
         let mut asked = HashSet::new();
         for discovery in self
@@ -323,7 +333,8 @@ impl EndpointList {
         }
     }
 
-    /// Returns the endpoints of all sources. If two sources lead to the same host and address, the first one counts.
+    /// Returns the endpoints of all sources. If two sources lead to the same host and address, the
+    /// first one counts.
     fn collect_endpoints(&self) -> Vec<LocatedEndpoint> {
         let mut seen = HashSet::new();
         let all = self.sources.iter().flat_map(EndpointSource::endpoints);
@@ -331,7 +342,8 @@ impl EndpointList {
     }
 }
 
-/// Returns the existing discovery of a name with the new policy, or a new one that starts with the known records.
+/// Returns the existing discovery of a name with the new policy, or a new one that starts with the
+/// known records.
 fn reuse_or_create(
     before: &mut Vec<Discovery>,
     name: &Arc<str>,

@@ -1,13 +1,17 @@
-//! The state of one endpoint of a service, in atomics that requests write and the load balancer reads.
+//! The state of one endpoint of a service, in atomics that requests write and the load balancer
+//! reads.
 //!
-//! Latency is a peak-sensitive moving average, as in Finagle and linkerd. A sample above the average replaces it at
-//! once; a lower one pulls it down with a time constant of ten seconds. Without requests it falls the same way, so that
-//! a slow endpoint is tried again after a while. A failure counts as a sample of at least twice the average: a single
-//! one is forgotten within seconds, and several in a row soon cost more than any slow reply.
+//! Latency is a peak-sensitive moving average, as in Finagle and linkerd. A sample above the
+//! average replaces it at once; a lower one pulls it down with a time constant of ten seconds.
+//! Without requests it falls the same way, so that a slow endpoint is tried again after a while. A
+//! failure counts as a sample of at least twice the average: a single one is forgotten within
+//! seconds, and several in a row soon cost more than any slow reply.
 //!
-//! The rotation state says whether the endpoint gets requests. The request that reaches the threshold of consecutive failures ejects the
-//! endpoint at once, without any actor. After a time a few requests test the endpoint, and if all succeed it returns to rotation. The
-//! service's actor adds the slower signals: health probes and success rates. An operator's drain command is stored here, too.
+//! The rotation state says whether the endpoint gets requests. The request that reaches the
+//! threshold of consecutive failures ejects the endpoint at once, without any actor. After a time a
+//! few requests test the endpoint, and if all succeed it returns to rotation. The service's actor
+//! adds the slower signals: health probes and success rates. An operator's drain command is stored
+//! here, too.
 
 mod error_window;
 mod failure_run;
@@ -38,23 +42,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Cost of an endpoint that has requests in flight but has never replied, so that others are preferred.
+/// Cost of an endpoint that has requests in flight but has never replied, so that others are
+/// preferred.
 const FIRST_REPLY_COST: Duration = Duration::from_secs(1);
 
-/// This long after a failure without any request since, an endpoint gets one request regardless of its cost. Otherwise
-/// its high cost would keep away the request that could show that it works again.
+/// This long after a failure without any request since, an endpoint gets one request regardless of
+/// its cost. Otherwise its high cost would keep away the request that could show that it works
+/// again.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// Once the balancer's latency average, which includes penalties for failures, is within this factor of the measured latency, the measured
-/// average is no longer kept separately.
+/// Once the balancer's latency average, which includes penalties for failures, is within this
+/// factor of the measured latency, the measured average is no longer kept separately.
 const SAME_LATENCY: f32 = 1.02;
 
-/// The unit of `since`, the time of an endpoint's last state change, as a power of two in milliseconds: 64 ms. 32 bits then last for eight
-/// years.
+/// The unit of `since`, the time of an endpoint's last state change, as a power of two in
+/// milliseconds: 64 ms. 32 bits then last for eight years.
 const SINCE_SHIFT: u32 = 6;
 
-/// The load and rotation state of one endpoint in one service. Every request writes the first of its cache lines;
-/// failures also write the others.
+/// The load and rotation state of one endpoint in one service. Every request writes the first of
+/// its cache lines; failures also write the others.
 #[derive(Debug)]
 pub struct EndpointState {
     hot: HotFields,
@@ -91,22 +97,25 @@ struct ColdFields {
     resets: AtomicU64,
     /// The counts for the breaker's error ratio, as a packed [`ErrorWindow`].
     window: AtomicU64,
-    /// The [`LatencyAverage`] of actual response times, kept while penalties for failures inflate the balancer's average. Otherwise it is
-    /// zero.
+    /// The [`LatencyAverage`] of actual response times, kept while penalties for failures inflate
+    /// the balancer's average. Otherwise it is zero.
     measured: AtomicU64,
     refusals: RefusalShare,
-    /// The number of successes when the endpoint was last found silent. It counts as silent until that number changes.
+    /// The number of successes when the endpoint was last found silent. It counts as silent until
+    /// that number changes.
     silent_at: AtomicU64,
 }
 
-/// Outcomes of the requests to an endpoint. A request that was tried at several endpoints counts once at each.
+/// Outcomes of the requests to an endpoint. A request that was tried at several endpoints counts
+/// once at each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct RequestCounts {
     /// Requests sent, whatever their outcome.
     pub picks: u64,
     /// Replies with a status below 500.
     pub successes: u64,
-    /// Replies with a status of 500 or above, except 502, 503 and 504, or with gRPC's `UNKNOWN`, `INTERNAL` or `DATA_LOSS`.
+    /// Replies with a status of 500 or above, except 502, 503 and 504, or with gRPC's `UNKNOWN`,
+    /// `INTERNAL` or `DATA_LOSS`.
     pub server_errors: u64,
     /// Replies with the status 502, 503 or 504, or with gRPC's `UNAVAILABLE`.
     pub gateway_failures: u64,
@@ -129,7 +138,8 @@ impl RequestCounts {
 }
 
 impl EndpointState {
-    /// Creates an endpoint's state without breaker limits. `epoch` must not be later than any instant that is passed in.
+    /// Creates an endpoint's state without breaker limits. `epoch` must not be later than any
+    /// instant that is passed in.
     pub fn new(epoch: Instant) -> Self {
         Self::with_breaker(Arc::new(Breaker::unlimited()), epoch)
     }
@@ -164,15 +174,17 @@ impl EndpointState {
         }
     }
 
-    /// Returns the circuit breaker that the endpoint shares with the other endpoints of its service.
+    /// Returns the circuit breaker that the endpoint shares with the other endpoints of its
+    /// service.
     pub fn breaker(&self) -> &Arc<Breaker> {
         &self.hot.breaker
     }
 
-    /// Admits a request if the endpoint may take one. The request counts as in flight until the result is dropped.
+    /// Admits a request if the endpoint may take one. The request counts as in flight until the
+    /// result is dropped.
     ///
-    /// Ejected, unhealthy and draining endpoints admit requests, too: a balancer picks them only if there is no better
-    /// one.
+    /// Ejected, unhealthy and draining endpoints admit requests, too: a balancer picks them only if
+    /// there is no better one.
     pub fn admit(self: &Arc<Self>, now: Instant) -> Result<InFlightRequest, BreakerRefusal> {
         let round = match self.rotation() {
             state if state.is_free() => 0,
@@ -192,8 +204,9 @@ impl EndpointState {
         self.enter(0, now).0
     }
 
-    /// Counts a request to the endpoint as in flight. Returns its guard, and how many requests were in flight before. `round` identifies
-    /// the half-open trial that the request belongs to, or is 0.
+    /// Counts a request to the endpoint as in flight. Returns its guard, and how many requests were
+    /// in flight before. `round` identifies the half-open trial that the request belongs to, or
+    /// is 0.
     fn enter(self: &Arc<Self>, round: u32, now: Instant) -> (InFlightRequest, u32) {
         let before = self.hot.in_flight.fetch_add(1, Relaxed);
         let recheck = self.is_in_doubt(before, now);
@@ -209,8 +222,8 @@ impl EndpointState {
         )
     }
 
-    /// Reserves one of the slots for requests that test a half-open endpoint. Returns the round of the trial, or zero if the endpoint is
-    /// not half-open.
+    /// Reserves one of the slots for requests that test a half-open endpoint. Returns the round of
+    /// the trial, or zero if the endpoint is not half-open.
     #[cold]
     fn reserve_trial(&self, state: RotationState, stamp: u32) -> Result<u32, BreakerRefusal> {
         match state.phase(stamp) {
@@ -238,12 +251,14 @@ impl EndpointState {
         self.hot.picks.load(Relaxed)
     }
 
-    /// The average of the times that requests took, for operators; zero if the endpoint has never replied.
+    /// The average of the times that requests took, for operators; zero if the endpoint has never
+    /// replied.
     pub fn measured_latency(&self, now: Instant) -> Duration {
         Duration::from_nanos(self.measured_average().at(self.stamp(now)) as u64)
     }
 
-    /// The average latency for the balancer, in which failures count as slow replies; zero if the endpoint has never replied.
+    /// The average latency for the balancer, in which failures count as slow replies; zero if the
+    /// endpoint has never replied.
     pub fn latency(&self, now: Instant) -> Duration {
         Duration::from_nanos(self.average().at(self.stamp(now)) as u64)
     }
@@ -260,20 +275,23 @@ impl EndpointState {
         }
     }
 
-    /// Whether the balancer prefers the endpoint: it is in rotation, or half-open with room for another trial request.
+    /// Whether the balancer prefers the endpoint: it is in rotation, or half-open with room for
+    /// another trial request.
     pub fn is_eligible(&self, now: Instant) -> bool {
         let state = self.rotation();
         state.is_free() || state.is_eligible(self.stamp(now), self.hot.breaker.half_open_max())
     }
 
-    /// Whether the endpoint counts towards the capacity of its failover level. Unlike [`EndpointState::is_eligible`], this does not depend
-    /// on how many trial requests a half-open endpoint has admitted.
+    /// Whether the endpoint counts towards the capacity of its failover level. Unlike
+    /// [`EndpointState::is_eligible`], this does not depend on how many trial requests a half-open
+    /// endpoint has admitted.
     pub fn is_serving(&self, now: Instant) -> bool {
         let state = self.rotation();
         state.is_free() || state.is_serving(self.stamp(now))
     }
 
-    /// Stores whether the endpoint passes its health probes. An endpoint that becomes healthy starts without its earlier failures.
+    /// Stores whether the endpoint passes its health probes. An endpoint that becomes healthy
+    /// starts without its earlier failures.
     pub fn set_healthy(&self, healthy: bool, now: Instant) {
         self.set_flag(RotationFlag::Unhealthy, !healthy, now);
     }
@@ -283,8 +301,8 @@ impl EndpointState {
         self.set_flag(RotationFlag::Draining, draining, now);
     }
 
-    /// Stores whether the configuration drains the endpoint. Balancers know that from the configuration; here it only
-    /// keeps the endpoint from being counted among those that are out.
+    /// Stores whether the configuration drains the endpoint. Balancers know that from the
+    /// configuration; here it only keeps the endpoint from being counted among those that are out.
     pub(super) fn set_withdrawn(&self, withdrawn: bool) {
         self.change(EjectionBound::None, |state| {
             state.flagged(RotationFlag::Withdrawn, withdrawn)
@@ -299,15 +317,16 @@ impl EndpointState {
         self.hot.since.store(self.since_units(now), Relaxed);
     }
 
-    /// Marks the endpoint as removed from its service. It no longer counts against the maximum of endpoints out of rotation, and its
-    /// requests in flight continue.
+    /// Marks the endpoint as removed from its service. It no longer counts against the maximum of
+    /// endpoints out of rotation, and its requests in flight continue.
     pub fn retire(&self) {
         self.change(EjectionBound::None, |state| {
             state.flagged(RotationFlag::Retired, true)
         });
     }
 
-    /// Ejects the endpoint unless too many are out already. Returns whether it did. `chance` selects the jitter.
+    /// Ejects the endpoint unless too many are out already. Returns whether it did. `chance`
+    /// selects the jitter.
     pub fn eject(&self, reason: VerdictReason, chance: u64, now: Instant) -> bool {
         self.take_out(
             OutOfRotation::Ejected,
@@ -318,8 +337,8 @@ impl EndpointState {
         )
     }
 
-    /// Records that the endpoint has stopped responding on an open connection. That ejects it like a run of timeouts, because callers
-    /// may give up before any timeout.
+    /// Records that the endpoint has stopped responding on an open connection. That ejects it like
+    /// a run of timeouts, because callers may give up before any timeout.
     pub fn record_silence(&self, now: Instant) {
         self.cold
             .silent_at
@@ -333,7 +352,8 @@ impl EndpointState {
         self.cold.silent_at.load(Relaxed) == self.hot.successes.load(Relaxed)
     }
 
-    /// Ends an ejection early, so that requests may test the endpoint. Returns whether it was ejected.
+    /// Ends an ejection early, so that requests may test the endpoint. Returns whether it was
+    /// ejected.
     pub fn end_ejection(&self, now: Instant) -> bool {
         let stamp = self.stamp(now);
         self.change(EjectionBound::None, |state| state.half_opened(stamp))
@@ -341,8 +361,8 @@ impl EndpointState {
             .is_some()
     }
 
-    /// Puts the endpoint back into rotation without a test, after an ejection or an open breaker. Returns whether it
-    /// was out.
+    /// Puts the endpoint back into rotation without a test, after an ejection or an open breaker.
+    /// Returns whether it was out.
     pub fn restore(&self, now: Instant) -> bool {
         let stamp = self.stamp(now);
         let restored = self
@@ -354,9 +374,10 @@ impl EndpointState {
         restored
     }
 
-    /// The cost of sending one more request here: the latency, multiplied by the number of requests in flight per
-    /// `share` of the traffic, plus one. An endpoint that has never replied costs nothing until it has one request in
-    /// flight, and much from then on. One that is waiting to be tested costs nothing.
+    /// The cost of sending one more request here: the latency, multiplied by the number of requests
+    /// in flight per `share` of the traffic, plus one. An endpoint that has never replied costs
+    /// nothing until it has one request in flight, and much from then on. One that is waiting to be
+    /// tested costs nothing.
     pub(super) fn cost(&self, share: f64, now: Instant) -> f64 {
         let (in_flight, average) = (self.in_flight(), self.average());
         if !self.rotation().is_free() && self.is_half_open(now) || self.is_in_doubt(in_flight, now)
@@ -371,7 +392,8 @@ impl EndpointState {
         nanos * (f64::from(in_flight) / share + 1.0)
     }
 
-    /// Whether this endpoint answers so many more requests with 4xx than `other` that its lower balancing cost is misleading.
+    /// Whether this endpoint answers so many more requests with 4xx than `other` that its lower
+    /// balancing cost is misleading.
     pub(super) fn refuses_more_than(&self, other: &Self) -> bool {
         self.cold.refusals.exceeds(&other.cold.refusals) && !other.is_failing()
     }
@@ -383,7 +405,8 @@ impl EndpointState {
             && state.is_eligible(stamp, self.hot.breaker.half_open_max())
     }
 
-    /// Whether the endpoint's last request failed at least `RECHECK` ago and none is in flight, so that the next request tests it again.
+    /// Whether the endpoint's last request failed at least `RECHECK` ago and none is in flight, so
+    /// that the next request tests it again.
     fn is_in_doubt(&self, in_flight: u32, now: Instant) -> bool {
         if self.hot.run.load(Relaxed) == 0 || in_flight > 0 {
             return false;
@@ -392,7 +415,8 @@ impl EndpointState {
         u128::from(self.stamp(now).wrapping_sub(last)) >= RECHECK.as_millis()
     }
 
-    /// Marks the endpoint as healthy or unhealthy. The change is dated to the instant from which the endpoint's timestamps count.
+    /// Marks the endpoint as healthy or unhealthy. The change is dated to the instant from which
+    /// the endpoint's timestamps count.
     #[cfg(test)]
     pub(super) fn set_eligible(&self, eligible: bool) {
         self.set_healthy(eligible, self.cold.epoch);
@@ -434,8 +458,9 @@ impl EndpointState {
         taken
     }
 
-    /// Atomically replaces the endpoint's rotation state by the result of `next`, and updates the service's count of endpoints out of
-    /// rotation. Returns `None` if nothing changes, or if that count is at the maximum that `bound` applies.
+    /// Atomically replaces the endpoint's rotation state by the result of `next`, and updates the
+    /// service's count of endpoints out of rotation. Returns `None` if nothing changes, or if that
+    /// count is at the maximum that `bound` applies.
     fn change(
         &self,
         bound: EjectionBound,
@@ -470,7 +495,8 @@ impl EndpointState {
         }
     }
 
-    /// Resets the endpoint's consecutive failure counts, and restarts its latency average at `nanos` nanoseconds.
+    /// Resets the endpoint's consecutive failure counts, and restarts its latency average at
+    /// `nanos` nanoseconds.
     fn forget_failures(&self, nanos: f32, now: Instant) {
         self.hot.run.store(0, Relaxed);
         self.restart_latency(nanos, now);
@@ -484,8 +510,9 @@ impl EndpointState {
         self.cold.measured.store(0, Relaxed);
     }
 
-    /// Adds a request's real latency to the measured average, which is kept separately while penalties for failures inflate the balancer's
-    /// average. Of concurrent samples one may be lost.
+    /// Adds a request's real latency to the measured average, which is kept separately while
+    /// penalties for failures inflate the balancer's average. Of concurrent samples one may be
+    /// lost.
     #[cold]
     fn observe_measured(&self, nanos: f32, now: Instant) -> LatencyAverage {
         let measured = self
@@ -527,7 +554,8 @@ impl EndpointState {
         let _ = self.hot.latency.fetch_update(Relaxed, Relaxed, update);
     }
 
-    /// Counts an outcome for the breaker's error ratio, and opens the breaker if a failure makes the ratio too high.
+    /// Counts an outcome for the breaker's error ratio, and opens the breaker if a failure makes
+    /// the ratio too high.
     fn count_for_error_ratio(&self, failed: bool, now: Instant) {
         let length = self.hot.breaker.error_window_millis();
         if length == 0 {
@@ -558,7 +586,8 @@ impl EndpointState {
         }
     }
 
-    /// Removes a success from the circuit breaker's error ratio, so that a request which fails after its response head counts once.
+    /// Removes a success from the circuit breaker's error ratio, so that a request which fails
+    /// after its response head counts once.
     fn revoke_for_error_ratio(&self) {
         // Fails only if the window has no success.
         let _ = self.cold.window.fetch_update(Relaxed, Relaxed, |word| {
@@ -566,7 +595,8 @@ impl EndpointState {
         });
     }
 
-    /// Pseudo-random bits for the jitter. Nodes start at different instants, so their values are unrelated.
+    /// Pseudo-random bits for the jitter. Nodes start at different instants, so their values are
+    /// unrelated.
     fn chance(&self, now: Instant) -> u64 {
         const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
         (now.saturating_duration_since(self.cold.epoch).as_nanos() as u64).wrapping_mul(GOLDEN)

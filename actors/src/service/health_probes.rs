@@ -1,12 +1,14 @@
 //! Decides from active probes whether an endpoint is healthy, and when to send the next probe.
 //!
-//! Consecutive failed probes make an endpoint unhealthy, and consecutive passed probes make it healthy. A probe with the other outcome
-//! starts the count again, so a single slow reply changes nothing. An endpoint that keeps flapping needs more passed probes each time
-//! before it counts as healthy.
+//! Consecutive failed probes make an endpoint unhealthy, and consecutive passed probes make it
+//! healthy. A probe with the other outcome starts the count again, so a single slow reply changes
+//! nothing. An endpoint that keeps flapping needs more passed probes each time before it counts as
+//! healthy.
 //!
-//! Every node probes on its own. One node of each region uses the configured interval, and the others wait the longer the more nodes there
-//! are. They use the configured interval too after a member has reported a failure, and while their last probe contradicts the endpoint's
-//! current health state.
+//! Every node probes on its own. One node of each region uses the configured interval, and the
+//! others wait the longer the more nodes there are. They use the configured interval too after a
+//! member has reported a failure, and while their last probe contradicts the endpoint's current
+//! health state.
 
 mod probe_reply;
 
@@ -16,21 +18,23 @@ use super::verdict::LastError;
 use config::{HealthPolicy, Ratio};
 use std::time::{Duration, Instant};
 
-/// The largest factor by which the health probe interval is multiplied for the number of nodes that probe an endpoint.
+/// The largest factor by which the health probe interval is multiplied for the number of nodes that
+/// probe an endpoint.
 const NODES_MAX: u32 = 10;
 
-/// The first probe is sent at a random time within this span, so that the endpoints of a service are not all probed at
-/// once.
+/// The first probe is sent at a random time within this span, so that the endpoints of a service
+/// are not all probed at once.
 const SPREAD: Duration = Duration::from_secs(1);
 
 /// A probe without an outcome this long after its timeout is treated as lost.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// If an endpoint stays healthy for this long, earlier failures no longer raise the number of probes that it has to
-/// pass.
+/// If an endpoint stays healthy for this long, earlier failures no longer raise the number of
+/// probes that it has to pass.
 const CALM: Duration = Duration::from_secs(300);
 
-/// The most times that the number of health probes which an endpoint has to pass is doubled because it keeps becoming unhealthy.
+/// The most times that the number of health probes which an endpoint has to pass is doubled because
+/// it keeps becoming unhealthy.
 const DOUBLINGS_MAX: u32 = 4;
 
 /// The health of one endpoint.
@@ -40,9 +44,11 @@ pub struct EndpointHealth {
     nodes: u32,
     healthy: bool,
     since: Instant,
-    /// The number of consecutive probes that failed while the endpoint is healthy, or that passed while it is unhealthy.
+    /// The number of consecutive probes that failed while the endpoint is healthy, or that passed
+    /// while it is unhealthy.
     contradictions: u32,
-    /// How many times in a row the endpoint became unhealthy again within `CALM`. `fell_at` is when it last became unhealthy.
+    /// How many times in a row the endpoint became unhealthy again within `CALM`. `fell_at` is when
+    /// it last became unhealthy.
     falls: u32,
     fell_at: Option<Instant>,
     state: ProbeState,
@@ -75,7 +81,8 @@ pub enum HealthChange {
 }
 
 impl EndpointHealth {
-    /// Creates an endpoint's probe state. `healthy` is its current health, so that a restart of the service's actor does not change it.
+    /// Creates an endpoint's probe state. `healthy` is its current health, so that a restart of the
+    /// service's actor does not change it.
     pub fn new(policy: HealthPolicy, healthy: bool, chance: u64, now: Instant) -> Self {
         let first = now + policy.interval.min(SPREAD).mul_f64(fraction(chance));
         Self {
@@ -94,7 +101,8 @@ impl EndpointHealth {
         }
     }
 
-    /// Switches to another policy. Counts under the old policy are dropped, and the next probe is sent soon.
+    /// Switches to another policy. Counts under the old policy are dropped, and the next probe is
+    /// sent soon.
     pub fn reconfigure(&mut self, policy: HealthPolicy, chance: u64, now: Instant) {
         let (nodes, since, number) = (self.nodes, self.since, self.number);
         *self = Self {
@@ -105,7 +113,8 @@ impl EndpointHealth {
         };
     }
 
-    /// Sets how many nodes probe this endpoint, including this one. Applies from the next interval on.
+    /// Sets how many nodes probe this endpoint, including this one. Applies from the next interval
+    /// on.
     pub fn set_nodes(&mut self, nodes: u32) {
         self.nodes = nodes.clamp(1, NODES_MAX);
     }
@@ -143,8 +152,8 @@ impl EndpointHealth {
         Some(until)
     }
 
-    /// Makes the next health probe due if it is time. A probe whose outcome never arrives says nothing about the endpoint and is sent
-    /// again.
+    /// Makes the next health probe due if it is time. A probe whose outcome never arrives says
+    /// nothing about the endpoint and is sent again.
     pub fn expire(&mut self, now: Instant) {
         if self.deadline().is_some_and(|until| now >= until) {
             self.number += 1;
@@ -163,8 +172,8 @@ impl EndpointHealth {
         })
     }
 
-    /// Applies the outcome of the health probe `number`, and returns the change of the endpoint's health, if any. Ignores outcomes of
-    /// earlier probes.
+    /// Applies the outcome of the health probe `number`, and returns the change of the endpoint's
+    /// health, if any. Ignores outcomes of earlier probes.
     pub fn observe(
         &mut self,
         number: u64,

@@ -1,8 +1,10 @@
-//! Finds endpoints that fail more of their requests than others, and ends ejections early when probes pass.
+//! Finds endpoints that fail more of their requests than others, and ends ejections early when
+//! probes pass.
 //!
-//! Consecutive failures are detected by the requests themselves ([`EndpointState`]). This module compares all endpoints of a service. At
-//! the end of each interval it ejects endpoints whose success rate is too far below the mean, or whose share of failures is too high. The
-//! worst come first, because the number of ejected endpoints is limited. The method and the names are Envoy's.
+//! Consecutive failures are detected by the requests themselves ([`EndpointState`]). This module
+//! compares all endpoints of a service. At the end of each interval it ejects endpoints whose
+//! success rate is too far below the mean, or whose share of failures is too high. The worst come
+//! first, because the number of ejected endpoints is limited. The method and the names are Envoy's.
 
 use super::{
     breaker::Breaker,
@@ -15,8 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// An endpoint closer to the mean than this is never an outlier. Among endpoints that hardly ever fail, a failure rate
-/// of 0.1 % would otherwise be many standard deviations away.
+/// An endpoint closer to the mean than this is never an outlier. Among endpoints that hardly ever
+/// fail, a failure rate of 0.1 % would otherwise be many standard deviations away.
 const MARGIN: f64 = 0.05;
 
 /// Compares the endpoints of one service.
@@ -53,7 +55,8 @@ impl IntervalCounts {
 }
 
 impl OutlierDetector {
-    /// Creates a service's outlier detector. `breaker` must be the one that the service's endpoints refer to.
+    /// Creates a service's outlier detector. `breaker` must be the one that the service's endpoints
+    /// refer to.
     pub fn new(policy: Option<&OutlierPolicy>, breaker: Arc<Breaker>, now: Instant) -> Self {
         let due = now + policy.map_or(Duration::ZERO, |policy| policy.interval);
         Self {
@@ -64,14 +67,15 @@ impl OutlierDetector {
         }
     }
 
-    /// Applies another outlier detection policy, and starts its interval now. Requests counted so far are judged by the new policy.
+    /// Applies another outlier detection policy, and starts its interval now. Requests counted so
+    /// far are judged by the new policy.
     pub fn reconfigure(&mut self, policy: Option<&OutlierPolicy>, now: Instant) {
         self.due = now + policy.map_or(Duration::ZERO, |policy| policy.interval);
         self.policy = policy.cloned();
     }
 
-    /// Sets the endpoints of the service. Endpoints that were there before keep their counters. If more are out than
-    /// the new number allows, those whose ejections would end first are restored.
+    /// Sets the endpoints of the service. Endpoints that were there before keep their counters. If
+    /// more are out than the new number allows, those whose ejections would end first are restored.
     pub fn set_endpoints(
         &mut self,
         endpoints: impl IntoIterator<Item = (Arc<str>, Arc<EndpointState>)>,
@@ -104,8 +108,8 @@ impl OutlierDetector {
         self.policy.as_ref().map(|_| self.due)
     }
 
-    /// Ejects outliers if the interval of outlier detection is over, and returns how many. `chance` is random bits that jitter the ejection
-    /// times.
+    /// Ejects outliers if the interval of outlier detection is over, and returns how many. `chance`
+    /// is random bits that jitter the ejection times.
     pub fn expire(&mut self, chance: u64, now: Instant) -> usize {
         if now < self.due {
             return 0;
@@ -128,8 +132,9 @@ impl OutlierDetector {
         outliers.iter().filter(|outlier| eject(outlier)).count()
     }
 
-    /// Counts a health probe of an ejected endpoint. The ejection ends early once the probes passed in a row reach `healthy` times the
-    /// endpoint's number of consecutive ejections. Returns whether it has ended.
+    /// Counts a health probe of an ejected endpoint. The ejection ends early once the probes passed
+    /// in a row reach `healthy` times the endpoint's number of consecutive ejections. Returns
+    /// whether it has ended.
     pub fn record_probe(
         &mut self,
         endpoint: &str,
@@ -186,7 +191,8 @@ impl OutlierDetector {
             .filter(|member| member.load.verdict(now) == EndpointVerdict::Ejected)
             .collect();
         ejected.sort_by_key(|member| member.load.out_for(now));
-        // Endpoints without a connection are ejected regardless of the maximum, so they take no place.
+        // Endpoints without a connection are ejected regardless of the maximum, so they take no
+        // place.
         let reachable = |member: &&ComparedEndpoint| {
             !matches!(
                 member.load.last_failure(now),

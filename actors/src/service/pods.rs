@@ -1,10 +1,13 @@
-//! Determines the endpoints behind a Kubernetes Service from the objects that the API server returns.
+//! Determines the endpoints behind a Kubernetes Service from the objects that the API server
+//! returns.
 //!
-//! A Service's EndpointSlices list its pods, and their ports by name. The Service object maps its own ports to these names. [`ServicePods`]
-//! is a snapshot of both, shared by everything that refers to the Service.
+//! A Service's EndpointSlices list its pods, and their ports by name. The Service object maps its
+//! own ports to these names. [`ServicePods`] is a snapshot of both, shared by everything that
+//! refers to the Service.
 //!
-//! An empty list from the API server removes the endpoints: unlike an empty DNS response, it can be trusted. If the API server cannot be
-//! reached, or refuses to answer, the last known pods stay in use.
+//! An empty list from the API server removes the endpoints: unlike an empty DNS response, it can be
+//! trusted. If the API server cannot be reached, or refuses to answer, the last known pods stay in
+//! use.
 
 mod endpoint_slice;
 
@@ -108,7 +111,8 @@ impl ServicePods {
         self.exists
     }
 
-    /// Whether the slices have ports that the Service did not have when it was read: it has to be read again.
+    /// Whether the slices have ports that the Service did not have when it was read: it has to be
+    /// read again.
     pub fn is_service_outdated(&self) -> bool {
         let is_known = |name: &Arc<str>| self.ports.iter().any(|port| port.name == *name);
         !self.slices.is_empty()
@@ -125,7 +129,8 @@ impl ServicePods {
         self.exists && self.port_name(port).is_err()
     }
 
-    /// The pods behind a port of the Service, or why there are none. If there are too many, those in `used` are preferred.
+    /// The pods behind a port of the Service, or why there are none. If there are too many, those
+    /// in `used` are preferred.
     pub fn find(
         &self,
         port: &KubernetesServicePort,
@@ -156,8 +161,8 @@ impl ServicePods {
                 .filter(|slice| slice.family == *family_of_slices)
                 .flat_map(|slice| slice.pods(&port))
             {
-                // While a pod moves to another slice, both have it. A pod that ends does not come back, so the slice that still calls it ready
-                // is the older one.
+                // While a pod moves to another slice, both have it. A pod that ends does not come
+                // back, so the slice that still calls it ready is the older one.
                 let known = found.entry(pod.address).or_insert_with(|| pod.clone());
                 known.is_ending |= pod.is_ending;
             }
@@ -182,7 +187,8 @@ impl ServicePods {
         Ok(FoundPods { pods, all })
     }
 
-    /// Returns the name under which EndpointSlices list a port of the Kubernetes Service, or why there is no such port.
+    /// Returns the name under which EndpointSlices list a port of the Kubernetes Service, or why
+    /// there is no such port.
     fn port_name(&self, port: &KubernetesServicePort) -> Result<Arc<str>, Arc<str>> {
         let is_wanted = |known: &&ServicePort| match port {
             KubernetesServicePort::Number(number) => known.number == *number,
@@ -218,7 +224,8 @@ impl ServicePods {
     }
 }
 
-/// Reads the TCP ports of a Kubernetes Service. The Service may list the same port number for UDP as well.
+/// Reads the TCP ports of a Kubernetes Service. The Service may list the same port number for UDP
+/// as well.
 fn read_ports(service: &Value) -> Vec<ServicePort> {
     let ports = service["spec"]["ports"]
         .as_array()

@@ -1,8 +1,10 @@
-//! Limits retries to a small share of the requests, so that a failing endpoint does not get even more requests.
+//! Limits retries to a small share of the requests, so that a failing endpoint does not get even
+//! more requests.
 //!
-//! Each first request deposits a fraction of a retry. Unused deposits decay with a time constant of ten seconds, so the
-//! budget reflects the traffic of about the last ten seconds. In addition, a token bucket grants a few retries a
-//! second, so that services with little traffic can retry at all.
+//! Each first request deposits a fraction of a retry. Unused deposits decay with a time constant of
+//! ten seconds, so the budget reflects the traffic of about the last ten seconds. In addition, a
+//! token bucket grants a few retries a second, so that services with little traffic can retry at
+//! all.
 
 use crate::limiter::{BucketRule, BucketState, TickClock};
 use config::{Rate, RetryPolicy};
@@ -18,8 +20,8 @@ const TOKEN: u64 = 1 << 20;
 const STAMPS_PER_SECOND: u64 = 64;
 const STAMP_BITS: u32 = 24;
 const BALANCE_MAX: u64 = (1 << (64 - STAMP_BITS)) - 1;
-/// How much older a request's time may be than the retry budget's timestamp. A larger difference means that the timestamp has wrapped
-/// around.
+/// How much older a request's time may be than the retry budget's timestamp. A larger difference
+/// means that the timestamp has wrapped around.
 const LAG_MAX: u64 = 60 * STAMPS_PER_SECOND;
 
 /// The retry budget of one service, shared by all its requests without a lock.
@@ -27,17 +29,20 @@ const LAG_MAX: u64 = 60 * STAMPS_PER_SECOND;
 pub struct RetryBudget {
     /// The retries that requests have earned, as a packed [`BudgetBalance`].
     balance: AtomicU64,
-    /// The [`BucketState`] of the token bucket for the minimum rate of retries, which is allowed however little traffic there is.
+    /// The [`BucketState`] of the token bucket for the minimum rate of retries, which is allowed
+    /// however little traffic there is.
     reserve: AtomicU64,
     /// The credit that one request adds to the retry budget, in units of 1/`TOKEN` of a retry.
     deposit: u64,
-    /// The minimum rate of retries, which is allowed however little traffic there is; `None` if `budget_min` is 0.
+    /// The minimum rate of retries, which is allowed however little traffic there is; `None` if
+    /// `budget_min` is 0.
     rule: Option<BucketRule>,
     clock: TickClock,
 }
 
-/// The retry budget's credit and the time up to which it has decayed, in 1/64 s, packed into one word. The time wraps around after three
-/// days. After exactly that long without requests, decayed credit can be spent once more.
+/// The retry budget's credit and the time up to which it has decayed, in 1/64 s, packed into one
+/// word. The time wraps around after three days. After exactly that long without requests, decayed
+/// credit can be spent once more.
 #[derive(Clone, Copy)]
 struct BudgetBalance {
     amount: u64,
@@ -70,7 +75,8 @@ impl BudgetBalance {
 }
 
 impl RetryBudget {
-    /// Creates a retry budget without deposits. `epoch` must not be later than any instant that is passed in.
+    /// Creates a retry budget without deposits. `epoch` must not be later than any instant that is
+    /// passed in.
     pub fn new(policy: &RetryPolicy, epoch: Instant) -> Self {
         let reserve = u64::from(policy.budget_min);
         Self {
@@ -160,8 +166,8 @@ mod tests {
         }
     }
 
-    /// Takes steps of `at_ms deposits withdrawals` with a budget of 20 % and a reserve. Expected is the number of
-    /// granted retries in each step.
+    /// Takes steps of `at_ms deposits withdrawals` with a budget of 20 % and a reserve. Expected is
+    /// the number of granted retries in each step.
     fn check(reserve: u32, steps: &str, expected: &str) {
         let epoch = epoch();
         let budget = RetryBudget::new(&policy(0.2, reserve), epoch);
@@ -203,7 +209,8 @@ mod tests {
         check(0, "0 1001 0, 60000 0 1000", "0 0");
     }
 
-    /// The idle times, in milliseconds, are 71, 60 and 36 hours. The retry budget's timestamp wraps around after three days.
+    /// The idle times, in milliseconds, are 71, 60 and 36 hours. The retry budget's timestamp wraps
+    /// around after three days.
     #[test]
     fn deposits_are_gone_after_days_without_requests() {
         for quiet in [255_600_000, 216_000_000, 129_600_000] {

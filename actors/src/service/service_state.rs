@@ -1,8 +1,9 @@
 //! The state of one service that its actor maintains outside the request path.
 //!
-//! A [`ServiceState`] belongs to the node and is kept across reloads and restarts of the actor. Endpoint health is in the
-//! [`EndpointState`]s and the traffic shares of the failover levels are in the [`Balancer`]. The service state itself holds the list of
-//! endpoints, the last errors of probes, the results of name lookups, and counters.
+//! A [`ServiceState`] belongs to the node and is kept across reloads and restarts of the actor.
+//! Endpoint health is in the [`EndpointState`]s and the traffic shares of the failover levels are
+//! in the [`Balancer`]. The service state itself holds the list of endpoints, the last errors of
+//! probes, the results of name lookups, and counters.
 
 use super::{
     EndpointVerdict, ServiceReport,
@@ -27,7 +28,8 @@ use std::{
 };
 use strum::{EnumCount, VariantArray};
 
-/// The endpoints of a service in one revision of the configuration, with the service's settings and its balancer.
+/// The endpoints of a service in one revision of the configuration, with the service's settings and
+/// its balancer.
 pub struct EndpointSet {
     pub service: Arc<ServiceConfig>,
     pub located: Arc<[LocatedEndpoint]>,
@@ -41,8 +43,8 @@ pub struct EndpointSet {
 pub struct ServiceEndpoint {
     /// The endpoint's address as operators see it; unique within the service.
     pub endpoint: Arc<str>,
-    /// Whether the configuration drains the endpoint. Then it does not count towards the share that must stay in
-    /// rotation.
+    /// Whether the configuration drains the endpoint. Then it does not count towards the share that
+    /// must stay in rotation.
     pub drain: bool,
     pub load: Arc<EndpointState>,
     pub prober: Arc<dyn Prober>,
@@ -78,15 +80,16 @@ pub trait Prober: Send + Sync + 'static {
     fn probe(&self, policy: &HealthPolicy) -> BoxFuture<'static, Result<(), ProbeError>>;
 }
 
-/// For each probed endpoint, the error of its last failed probe and its time; `None` if no probe has failed.
+/// For each probed endpoint, the error of its last failed probe and its time; `None` if no probe
+/// has failed.
 type ProbeErrors = BTreeMap<Arc<str>, Option<(Arc<str>, Instant)>>;
 
 /// The state of one service.
 pub struct ServiceState {
     breaker: Arc<Breaker>,
     endpoint_set: ArcSwap<EndpointSet>,
-    /// Held while the list of endpoints is replaced or a drain command is carried out, so that no command is lost in
-    /// between.
+    /// Held while the list of endpoints is replaced or a drain command is carried out, so that no
+    /// command is lost in between.
     update_lock: Mutex<()>,
     /// The last probe error of each probed endpoint in the current set.
     probe_errors: Mutex<ProbeErrors>,
@@ -96,8 +99,8 @@ pub struct ServiceState {
     passed: AtomicU64,
     failed: AtomicU64,
     ejections: [AtomicU64; VerdictReason::COUNT],
-    /// Whether no actor has monitored the service since all its endpoints were last in rotation. If so, the next actor to start has to
-    /// count the ejections that it finds.
+    /// Whether no actor has monitored the service since all its endpoints were last in rotation. If
+    /// so, the next actor to start has to count the ejections that it finds.
     is_unwatched: AtomicBool,
 }
 
@@ -154,9 +157,9 @@ impl ServiceState {
         std::mem::take(&mut lock(&self.requested_probes))
     }
 
-    /// Replaces the list of endpoints. Removed endpoints no longer count as out of rotation, and an endpoint that comes back counts as new.
-    /// An operator's drain command stays with the endpoint even if its `EndpointState` is replaced. The caller should then wake the
-    /// service's actor.
+    /// Replaces the list of endpoints. Removed endpoints no longer count as out of rotation, and an
+    /// endpoint that comes back counts as new. An operator's drain command stays with the endpoint
+    /// even if its `EndpointState` is replaced. The caller should then wake the service's actor.
     pub fn set_endpoints(&self, endpoint_set: EndpointSet, now: Instant) {
         let _lock = self.lock_updates();
         let before = self.endpoint_set.load_full();
@@ -211,8 +214,8 @@ impl ServiceState {
             .set_endpoints(remaining, service.spread.panic_threshold);
     }
 
-    /// Sets whether the service runs without an actor, so that the next one to start has to count the ejections that have happened
-    /// meanwhile. Returns the previous value.
+    /// Sets whether the service runs without an actor, so that the next one to start has to count
+    /// the ejections that have happened meanwhile. Returns the previous value.
     pub fn set_unwatched(&self, is_unwatched: bool) -> bool {
         self.is_unwatched.swap(is_unwatched, Relaxed)
     }
@@ -225,7 +228,8 @@ impl ServiceState {
         self.endpoint_set.load_full()
     }
 
-    /// Returns the status of each endpoint, such as healthy, ejected or draining. Works without the service's actor.
+    /// Returns the status of each endpoint, such as healthy, ejected or draining. Works without the
+    /// service's actor.
     pub fn report(&self, now: Instant) -> ServiceReport {
         let endpoint_set = self.endpoint_set.load();
         let loads = endpoint_set
@@ -241,7 +245,8 @@ impl ServiceState {
             .collect();
         let probe_errors = self.probe_errors();
         for report in &mut service_report.endpoints {
-            // Takes precedence, because the endpoint gets no new requests whatever else is known of it.
+            // Takes precedence, because the endpoint gets no new requests whatever else is known of
+            // it.
             if drained.contains(&report.endpoint) {
                 (report.verdict, report.why) =
                     (EndpointVerdict::Draining, Some(VerdictReason::Drain));
@@ -261,7 +266,8 @@ impl ServiceState {
         service_report
     }
 
-    /// Returns the DNS records and discovery state of the service's host names. Works without the service's actor.
+    /// Returns the DNS records and discovery state of the service's host names. Works without the
+    /// service's actor.
     pub fn resolved(&self) -> Arc<NameResolution> {
         self.resolution.load_full()
     }

@@ -1,7 +1,7 @@
 //! The status (verdict) of an endpoint as operators see it, such as healthy, ejected or draining.
 //!
-//! Everything is read from published state, so a report is available even while the service's actor is busy or being
-//! restarted.
+//! Everything is read from published state, so a report is available even while the service's actor
+//! is busy or being restarted.
 
 use super::{
     breaker::Breaker,
@@ -27,7 +27,8 @@ pub enum EndpointVerdict {
     HalfOpen,
     /// The endpoint has failed requests. Other endpoints are preferred for a while.
     Ejected,
-    /// The breaker is open, because too large a share of the endpoint's requests failed. It gets no requests for a while.
+    /// The breaker is open, because too large a share of the endpoint's requests failed. It gets no
+    /// requests for a while.
     Open,
     /// The endpoint has failed its health probes.
     Unhealthy,
@@ -41,7 +42,8 @@ impl EndpointVerdict {
     }
 }
 
-/// Why an endpoint is ejected, unhealthy or draining, or its breaker is open. Ejections have the names of Envoy's outlier detectors.
+/// Why an endpoint is ejected, unhealthy or draining, or its breaker is open. Ejections have the
+/// names of Envoy's outlier detectors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, EnumCount, IntoStaticStr, VariantArray)]
 #[serde(rename_all = "snake_case")]
 #[repr(u8)]
@@ -67,7 +69,8 @@ impl VerdictReason {
         self.into()
     }
 
-    /// Whether failed requests took the endpoint out of rotation, as opposed to health probes or draining.
+    /// Whether failed requests took the endpoint out of rotation, as opposed to health probes or
+    /// draining.
     pub fn is_ejection(self) -> bool {
         !matches!(self, Self::Probes | Self::Drain | Self::DrainByHand)
     }
@@ -106,7 +109,8 @@ pub enum GrpcFailure {
 }
 
 impl GrpcFailure {
-    /// Returns the failure with this gRPC status name, or `None` if the status does not blame the endpoint.
+    /// Returns the failure with this gRPC status name, or `None` if the status does not blame the
+    /// endpoint.
     pub fn of_name(name: &str) -> Option<Self> {
         name.parse().ok()
     }
@@ -171,14 +175,16 @@ impl PackedFailure {
 /// The status of all endpoints of a service, in the order of their names.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct ServiceReport {
-    /// Endpoints that are out of rotation for any reason, and how many may be put out because of failed requests.
+    /// Endpoints that are out of rotation for any reason, and how many may be put out because of
+    /// failed requests.
     /// Draining endpoints are not counted.
     pub out: u32,
     pub out_max: u32,
     pub endpoints: Vec<EndpointReport>,
 }
 
-/// The status of one endpoint, as operators see it. Times are given as ages, because a node's monotonic clock has no meaning elsewhere.
+/// The status of one endpoint, as operators see it. Times are given as ages, because a node's
+/// monotonic clock has no meaning elsewhere.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct EndpointReport {
     pub endpoint: Arc<str>,
@@ -221,7 +227,8 @@ pub struct LastError {
 }
 
 impl ServiceReport {
-    /// Builds the status report of a service from the current state of its circuit breaker and its endpoints.
+    /// Builds the status report of a service from the current state of its circuit breaker and its
+    /// endpoints.
     pub fn read<'a>(
         breaker: &Breaker,
         endpoints: impl IntoIterator<Item = (&'a Arc<str>, &'a EndpointState)>,

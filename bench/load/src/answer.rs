@@ -1,5 +1,6 @@
-//! Knows when one answer has arrived whole. Only answers with a `Content-Length` are understood: every answer that
-//! the benchmark asks for has one, and another one means that something else is being measured.
+//! Knows when one answer has arrived whole. Only answers with a `Content-Length` are understood:
+//! every answer that the benchmark asks for has one, and another one means that something else is
+//! being measured.
 
 /// An answer on its way.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! One connection to the proxy, in the clear or over TLS, that carries one request at a time.
 //!
-//! Sockets never block: a request is small enough for the socket's buffer, so a write that would block is an error
-//! rather than something to wait for.
+//! Sockets never block: a request is small enough for the socket's buffer, so a write that would
+//! block is an error rather than something to wait for.
 
 use crate::answer::Answer;
 use rustix::net::sockopt::set_socket_linger;
@@ -48,7 +48,8 @@ impl Target {
         let socket = TcpStream::connect(self.address)?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
-        // Closed with a reset: tens of thousands of connections in TIME_WAIT would use up the ports.
+        // Closed with a reset: tens of thousands of connections in TIME_WAIT would use up the
+        // ports.
         set_socket_linger(&socket, Some(Duration::ZERO))?;
         let tls = match &self.tls {
             Some(config) => {
@@ -164,7 +165,8 @@ impl Connection {
     }
 }
 
-/// No resumption, so that every handshake is a full one, and X25519 only, so that every proxy does the same work.
+/// No resumption, so that every handshake is a full one, and X25519 only, so that every proxy does
+/// the same work.
 fn tls_config() -> io::Result<Arc<ClientConfig>> {
     let provider = Arc::new(CryptoProvider {
         kx_groups: vec![aws_lc_rs::kx_group::X25519],
@@ -181,7 +183,8 @@ fn tls_config() -> io::Result<Arc<ClientConfig>> {
     Ok(Arc::new(config))
 }
 
-/// Believes any certificate: checking one would cost this side's core and tell nothing about the proxy.
+/// Believes any certificate: checking one would cost this side's core and tell nothing about the
+/// proxy.
 #[derive(Debug)]
 struct Unverified(Arc<CryptoProvider>);
 

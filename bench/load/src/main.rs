@@ -1,9 +1,11 @@
-//! Asks a proxy for answers in the ways that wrk and h2load do not: in turns on connections that are open already, at a fixed rate or in a
-//! closed loop; with a fresh TLS handshake each time; once on each of many connections that are then left open; and an exact number of times.
+//! Asks a proxy for answers in the ways that wrk and h2load do not: in turns on connections that
+//! are open already, at a fixed rate or in a closed loop; with a fresh TLS handshake each time;
+//! once on each of many connections that are then left open; and an exact number of times.
 //!
-//! At a fixed rate every request has an instant at which it is due, whether or not a connection is free by then, and
-//! its latency counts from that instant. A proxy that stalls therefore pays for every request that should have been
-//! sent meanwhile, and not only for those that a stalled connection happened to carry.
+//! At a fixed rate every request has an instant at which it is due, whether or not a connection is
+//! free by then, and its latency counts from that instant. A proxy that stalls therefore pays for
+//! every request that should have been sent meanwhile, and not only for those that a stalled
+//! connection happened to carry.
 //!
 //! One thread, HTTP/1.1. The last line of standard output is the result, as a JSON object.
 //! It also signs the tokens of its callers.
@@ -42,7 +44,8 @@ requests: --path P (`{}` becomes a number of five digits) --paths N --keys N (x-
 /// How long answers are waited for once the last request is due.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Connections that may wait for their first answer while the others are opened: below any listen backlog.
+/// Connections that may wait for their first answer while the others are opened: below any listen
+/// backlog.
 const OPENING_MAX: usize = 64;
 
 fn main() -> ExitCode {
@@ -293,7 +296,8 @@ impl Load {
         Ok(())
     }
 
-    /// Sends at the rate for a while. Returns how long that took, and how many requests could not be sent.
+    /// Sends at the rate for a while. Returns how long that took, and how many requests could not
+    /// be sent.
     fn turn(&mut self, options: &Options, tally: &mut Tally) -> io::Result<(Duration, u64)> {
         let total = (options.rate * options.seconds) as u64;
         let mut free: VecDeque<usize> = (0..options.connections).collect();
@@ -356,7 +360,8 @@ impl Load {
         Ok((end - begun, total - begun_requests))
     }
 
-    /// Keeps a request under way on each connection for a while, and waits for the last answers. Returns how long that took.
+    /// Keeps a request under way on each connection for a while, and waits for the last answers.
+    /// Returns how long that took.
     fn closed_turn(&mut self, options: &Options, tally: &mut Tally) -> io::Result<Duration> {
         let begun = Instant::now();
         let last = begun + Duration::from_secs_f64(options.seconds);
@@ -477,7 +482,8 @@ impl Load {
         Ok(())
     }
 
-    /// Opens connections and sends one request on each, a few at a time. Returns how many answers were not 2xx.
+    /// Opens connections and sends one request on each, a few at a time. Returns how many answers
+    /// were not 2xx.
     fn open_and_ask(&mut self, connections: usize) -> io::Result<usize> {
         let mut answered = 0;
         let mut not_2xx = 0;
@@ -510,7 +516,8 @@ impl Load {
         Ok(index)
     }
 
-    /// A new connection in the place of one that has ended. Dropping the old one also ends its watch.
+    /// A new connection in the place of one that has ended. Dropping the old one also ends its
+    /// watch.
     fn reopen(&mut self, index: usize) -> io::Result<()> {
         let connection = self.target.connect()?;
         self.watch(index, &connection)?;

@@ -1,4 +1,5 @@
-//! Signs tokens with RS256. Python has no RSA, and a process of openssl for each of 10,000 tokens is slow.
+//! Signs tokens with RS256. Python has no RSA, and a process of openssl for each of 10,000 tokens
+//! is slow.
 
 use rustls::{
     SignatureScheme,

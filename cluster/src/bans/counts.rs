@@ -8,11 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The maximum number of callers whose strikes are counted. When another caller arrives, the half with the fewest strikes is evicted.
+/// The maximum number of callers whose strikes are counted. When another caller arrives, the half
+/// with the fewest strikes is evicted.
 pub(super) const COUNTED_MAX: usize = 65_536;
 
-/// The number of time slots into which a ban rule's sliding window is divided. A slot counts only while all of it lies in the window, so no
-/// caller is banned too early.
+/// The number of time slots into which a ban rule's sliding window is divided. A slot counts only
+/// while all of it lies in the window, so no caller is banned too early.
 const SLOTS: u64 = 16;
 
 #[derive(Debug)]
@@ -37,8 +38,8 @@ impl StrikeCounts {
         }
     }
 
-    /// Adds `count` strikes (responses that match a ban rule) that occurred `age` ago. Returns whether the caller has reached the rule's
-    /// threshold; its count then starts again.
+    /// Adds `count` strikes (responses that match a ban rule) that occurred `age` ago. Returns
+    /// whether the caller has reached the rule's threshold; its count then starts again.
     pub(super) fn add(
         &mut self,
         rule: &BanRule,
@@ -93,8 +94,9 @@ impl StrikeCounts {
         self.windows.len()
     }
 
-    /// Evicts the half of the callers with the fewest strikes (responses that match a ban rule). Otherwise a caller with many addresses
-    /// could fill the table, and then guess credentials from another address without being counted.
+    /// Evicts the half of the callers with the fewest strikes (responses that match a ban rule).
+    /// Otherwise a caller with many addresses could fill the table, and then guess credentials from
+    /// another address without being counted.
     fn forget_fewest(&mut self) {
         let mut totals: Vec<u64> = self.windows.values().map(Window::total).collect();
         let half = totals.len() / 2;

@@ -1,5 +1,5 @@
-//! Decides when strikes (responses that match a ban rule) are sent to other nodes and where they are relayed, and estimates the age of
-//! received strikes.
+//! Decides when strikes (responses that match a ban rule) are sent to other nodes and where they
+//! are relayed, and estimates the age of received strikes.
 
 use super::{BanKey, StrikeBatch, millis};
 use proto::bans::STRIKES_MAX;
@@ -8,8 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A node with ban rules sends a batch of strikes at least this often, even an empty one, so that peers can tell when a later batch has
-/// been delayed.
+/// A node with ban rules sends a batch of strikes at least this often, even an empty one, so that
+/// peers can tell when a later batch has been delayed.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// A node that has been silent for this long is forgotten.
@@ -23,7 +23,8 @@ pub(super) struct StrikeExchange {
     begun: Instant,
     number: u64,
     sent_at: Option<Instant>,
-    /// Strike counts not yet sent to other nodes. Those that do not fit into a batch are counted by this node alone.
+    /// Strike counts not yet sent to other nodes. Those that do not fit into a batch are counted by
+    /// this node alone.
     untold: BTreeMap<BanKey, u32>,
     origins: BTreeMap<u64, Origin>,
 }
@@ -31,7 +32,8 @@ pub(super) struct StrikeExchange {
 #[derive(Debug)]
 struct Origin {
     number: u64,
-    /// This node's clock minus the sending node's, in milliseconds, as measured by the batch of strikes that arrived fastest.
+    /// This node's clock minus the sending node's, in milliseconds, as measured by the batch of
+    /// strikes that arrived fastest.
     offset: i64,
     heard_at: Instant,
 }
@@ -44,8 +46,8 @@ pub enum Relay {
 }
 
 impl Relay {
-    /// Returns on which links to relay a batch of strikes, if any. Only a region's representatives have links to other regions, so they
-    /// pass on what comes from each side.
+    /// Returns on which links to relay a batch of strikes, if any. Only a region's representatives
+    /// have links to other regions, so they pass on what comes from each side.
     pub(super) fn of(batch: &StrikeBatch, is_of_other_region: bool) -> Option<Self> {
         if is_of_other_region {
             Some(Self::OwnRegion)
@@ -93,9 +95,10 @@ impl StrikeExchange {
         })
     }
 
-    /// Records the arrival of a batch of strikes (responses that match a ban rule), and returns how much longer it took than its sender's
-    /// fastest batch; `None` if it is ignored, for example as a duplicate. A link that hangs delivers the batches of several seconds at
-    /// once, which must not count as one burst.
+    /// Records the arrival of a batch of strikes (responses that match a ban rule), and returns how
+    /// much longer it took than its sender's fastest batch; `None` if it is ignored, for example as
+    /// a duplicate. A link that hangs delivers the batches of several seconds at once, which must
+    /// not count as one burst.
     pub(super) fn hear(&mut self, batch: &StrikeBatch, now: Instant) -> Option<Duration> {
         if batch.origin == self.id
             || self.origins.len() >= ORIGINS_MAX && !self.origins.contains_key(&batch.origin)

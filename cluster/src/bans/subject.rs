@@ -1,11 +1,12 @@
-//! Converts between IP addresses or networks and `BanSubject`, which identifies what a ban applies to.
+//! Converts between IP addresses or networks and `BanSubject`, which identifies what a ban applies
+//! to.
 
 use super::BanSubject;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Returns what is banned for a caller's address: an IPv4 address itself, or the /64 network of an IPv6 address, because a caller usually
-/// controls at least a whole /64.
+/// Returns what is banned for a caller's address: an IPv4 address itself, or the /64 network of an
+/// IPv6 address, because a caller usually controls at least a whole /64.
 pub fn address_subject(address: IpAddr) -> BanSubject {
     match unmapped(address) {
         IpAddr::V4(address) => BanSubject::V4(address.into(), 32),
@@ -13,7 +14,8 @@ pub fn address_subject(address: IpAddr) -> BanSubject {
     }
 }
 
-/// Returns the IPv4 address within an IPv4-mapped or NAT64 address (RFC 6052, section 2.1), and any other address unchanged.
+/// Returns the IPv4 address within an IPv4-mapped or NAT64 address (RFC 6052, section 2.1), and any
+/// other address unchanged.
 fn unmapped(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(six) if u128::from(six) >> 32 == 0x0064_ff9b << 64 => {
@@ -68,8 +70,8 @@ pub fn subject_text(subject: &BanSubject) -> String {
     }
 }
 
-/// Returns the subject, followed by the enclosing networks whose prefix length is in `prefixes`. These are two bit masks, for IPv4 and for
-/// IPv6, in which bit n stands for prefix length n.
+/// Returns the subject, followed by the enclosing networks whose prefix length is in `prefixes`.
+/// These are two bit masks, for IPv4 and for IPv6, in which bit n stands for prefix length n.
 pub(super) fn with_wider(
     subject: BanSubject,
     prefixes: [u64; 2],

@@ -1,4 +1,5 @@
-//! A node's table of bans. It also decides which version wins when two nodes have different versions of the same ban.
+//! A node's table of bans. It also decides which version wins when two nodes have different
+//! versions of the same ban.
 
 use super::{BanKey, BanSubject, BanTime, millis, subject::with_wider};
 use config::{BAN_DURATION_MAX, BanRule, unix_millis};
@@ -16,10 +17,12 @@ pub const BANS_MAX: usize = 50_000;
 /// The entries that the ban table may hold beyond `BANS_MAX`, for bans that operators add or lift.
 const OPERATORS_MAX: usize = 10_000;
 
-/// An ended ban is kept for this long, so that a peer whose copy ends a little later does not bring it back.
+/// An ended ban is kept for this long, so that a peer whose copy ends a little later does not bring
+/// it back.
 const ENDED_KEPT: Duration = Duration::from_secs(10);
 
-/// How long an operator's ban or lift is kept after its end, so that it wins against the other side of a partition.
+/// How long an operator's ban or lift is kept after its end, so that it wins against the other side
+/// of a partition.
 const DECISION_KEPT: Duration = Duration::from_secs(24 * 3600);
 
 /// The most new bans that are remembered for [`BanTable::take_begun`].
@@ -31,7 +34,8 @@ pub struct BanTable {
     /// The keys of all bans, by the sequence number of each ban's last change.
     changed: BTreeMap<u64, BanKey>,
     last_change: u64,
-    /// The prefix lengths of banned networks that are wider than one caller, as one bit set each for IPv4 and IPv6.
+    /// The prefix lengths of banned networks that are wider than one caller, as one bit set each
+    /// for IPv4 and IPv6.
     prefixes: [u64; 2],
     begun: (Vec<(BanKey, Ban)>, u64),
     /// How often a ban rule could not ban a caller because the ban table was full.
@@ -49,7 +53,8 @@ pub struct Ban {
 }
 
 impl Ban {
-    /// Whether the ban is in effect. `until` alone does not tell, because another thread may have lifted the ban after `now` was read.
+    /// Whether the ban is in effect. `until` alone does not tell, because another thread may have
+    /// lifted the ban after `now` was read.
     fn is_active(&self, now: Instant) -> bool {
         self.version.is_ban && self.until > now
     }
@@ -95,8 +100,8 @@ impl BanTable {
             .take_while(move |(key, _)| key.subject == subject)
     }
 
-    /// Whether strikes (responses that match a ban rule) of this age count towards a new ban of the caller. Those from before its last ban
-    /// ended or was lifted do not.
+    /// Whether strikes (responses that match a ban rule) of this age count towards a new ban of the
+    /// caller. Those from before its last ban ended or was lifted do not.
     pub fn counts_strikes(&self, key: &BanKey, age: Duration, now: Instant) -> bool {
         self.bans.get(key).is_none_or(|ban| ban.until + age <= now)
     }
@@ -108,7 +113,8 @@ impl BanTable {
         }
     }
 
-    /// Adds an operator's ban, replacing an earlier one of the subject. Returns false if the table is full.
+    /// Adds an operator's ban, replacing an earlier one of the subject. Returns false if the table
+    /// is full.
     pub fn add(
         &mut self,
         subject: BanSubject,
@@ -162,8 +168,8 @@ impl BanTable {
         )
     }
 
-    /// Returns the keys of all bans that a network or client has here, or may have on the other side of a network partition: one per ban
-    /// rule, and one for an operator's ban.
+    /// Returns the keys of all bans that a network or client has here, or may have on the other
+    /// side of a network partition: one per ban rule, and one for an operator's ban.
     pub(super) fn keys_of(&self, subject: &BanSubject, rules: &[Arc<BanRule>]) -> Vec<BanKey> {
         let known = self
             .of_subject(subject.clone())
@@ -185,14 +191,16 @@ impl BanTable {
             .collect()
     }
 
-    /// Lifts the bans with these keys. Returns how many were active, or `None` if the table is too full to record that they were lifted.
+    /// Lifts the bans with these keys. Returns how many were active, or `None` if the table is too
+    /// full to record that they were lifted.
     pub(super) fn lift(&mut self, keys: Vec<BanKey>, now: Instant) -> Option<usize> {
         let mut lifted = 0;
         let mut is_remembered = false;
         for key in keys {
             let ban = self.bans.get(&key);
             lifted += usize::from(ban.is_some_and(|ban| ban.is_active(now)));
-            // By two, so that it also wins against a ban that an operator has added on the other side of a partition.
+            // By two, so that it also wins against a ban that an operator has added on the other
+            // side of a partition.
             let generation = ban
                 .map_or(0, |ban| ban.version.generation)
                 .saturating_add(2);
@@ -218,7 +226,8 @@ impl BanTable {
         is_remembered.then_some(lifted)
     }
 
-    /// Stores a peer's version of a ban if it wins against this node's. Returns whether it was stored.
+    /// Stores a peer's version of a ban if it wins against this node's. Returns whether it was
+    /// stored.
     pub(super) fn merge(&mut self, sent: SentBan, now: Instant) -> bool {
         let wins = |own: &Ban| {
             let is_next = |own: BanVersion| {
@@ -279,7 +288,8 @@ impl BanTable {
         true
     }
 
-    /// Returns the first few bans that have started since the last call, and how many have started in total.
+    /// Returns the first few bans that have started since the last call, and how many have started
+    /// in total.
     pub fn take_begun(&mut self) -> (Vec<(BanKey, Ban)>, u64) {
         std::mem::take(&mut self.begun)
     }
@@ -288,8 +298,8 @@ impl BanTable {
         self.last_change
     }
 
-    /// Returns at most `count` bans that have changed since sequence number `after`, and the sequence number of the last change that they
-    /// cover.
+    /// Returns at most `count` bans that have changed since sequence number `after`, and the
+    /// sequence number of the last change that they cover.
     pub(super) fn changes(&self, after: u64, count: usize, now: Instant) -> (Vec<SentBan>, u64) {
         let mut changed = self.changed.range((Excluded(after), Unbounded));
         let sent = |(_, key): (_, &BanKey)| {
@@ -313,7 +323,8 @@ impl BanTable {
         )
     }
 
-    /// Returns a change marker of the ban table, which differs after each change of what [`Self::saved`] returns.
+    /// Returns a change marker of the ban table, which differs after each change of what
+    /// [`Self::saved`] returns.
     pub fn state(&self) -> (u64, usize) {
         (self.last_change, self.bans.len())
     }
@@ -325,7 +336,8 @@ impl BanTable {
         }
     }
 
-    /// Restores the bans that were saved before a restart, shortened by the time that has passed since. They are not reported as new.
+    /// Restores the bans that were saved before a restart, shortened by the time that has passed
+    /// since. They are not reported as new.
     pub fn restore(&mut self, saved: SavedBans, time: BanTime) {
         let passed = unix_millis(time.wall).saturating_sub(saved.saved_at_ms);
         for ban in saved.bans.into_iter().filter(|ban| ban.kept_ms > passed) {

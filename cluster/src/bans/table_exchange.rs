@@ -1,4 +1,5 @@
-//! Decides which changes of the ban table each peer is sent. A peer that finds a gap in their sequence asks for them again.
+//! Decides which changes of the ban table each peer is sent. A peer that finds a gap in their
+//! sequence asks for them again.
 
 use super::{BanMessage, BanTable};
 use proto::bans::BANS_MAX;
@@ -8,7 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often a peer is sent the sequence number of the ban table's latest change, so that it can detect that the last message was lost.
+/// How often a peer is sent the sequence number of the ban table's latest change, so that it can
+/// detect that the last message was lost.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -21,7 +23,8 @@ pub(super) struct TableExchange {
 struct Peer {
     sent_upto: u64,
     sent_at: Option<Instant>,
-    /// The id of the peer's ban table, and the sequence number up to which this node has received all changes of that table.
+    /// The id of the peer's ban table, and the sequence number up to which this node has received
+    /// all changes of that table.
     heard: (u64, u64),
 }
 
@@ -33,7 +36,8 @@ impl TableExchange {
         }
     }
 
-    /// Returns the ban changes to send, at most one message per peer. A newly linked peer gets the whole table.
+    /// Returns the ban changes to send, at most one message per peer. A newly linked peer gets the
+    /// whole table.
     pub(super) fn take(
         &mut self,
         table: &BanTable,
@@ -69,7 +73,8 @@ impl TableExchange {
             .any(|peer| peer.sent_upto < table.last_change())
     }
 
-    /// Notes which ban changes a peer has sent. Returns a resend request if earlier ones are missing.
+    /// Notes which ban changes a peer has sent. Returns a resend request if earlier ones are
+    /// missing.
     pub(super) fn hear(
         &mut self,
         from: &Arc<str>,

@@ -1,5 +1,5 @@
-//! Content-addressed blobs, in which configuration documents are stored. A blob is identified by its SHA-256 hash, so any node may supply
-//! it, and equal contents are stored once.
+//! Content-addressed blobs, in which configuration documents are stored. A blob is identified by
+//! its SHA-256 hash, so any node may supply it, and equal contents are stored once.
 
 use aws_lc_rs::digest;
 use bytes::Bytes;
@@ -29,7 +29,8 @@ impl BlobId {
         FromHex::from_hex(text).ok().map(Self)
     }
 
-    /// Returns the first digits of the hash, which operators see as the name of a configuration revision.
+    /// Returns the first digits of the hash, which operators see as the name of a configuration
+    /// revision.
     pub fn short(self) -> String {
         self.to_string()[..SHORT].into()
     }
@@ -60,7 +61,8 @@ impl<'de> Deserialize<'de> for BlobId {
     }
 }
 
-/// The files of a document as they were written. They are replicated unparsed, so that no release drops a key that it does not know.
+/// The files of a document as they were written. They are replicated unparsed, so that no release
+/// drops a key that it does not know.
 #[derive(Clone, PartialEq, Message)]
 struct StoredContent {
     #[prost(string, tag = "1")]

@@ -1,5 +1,5 @@
-//! A map keyed by document name, split into copy-on-write shards. A change copies one shard, and a comparison of two maps skips the shards
-//! that they share.
+//! A map keyed by document name, split into copy-on-write shards. A change copies one shard, and a
+//! comparison of two maps skips the shards that they share.
 
 use super::BlobId;
 use bytes::Bytes;
@@ -8,8 +8,8 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// The number of shards of a map keyed by configuration document. Document lists are stored in these shards, so neither this nor
-/// [`part_of`] may change.
+/// The number of shards of a map keyed by configuration document. Document lists are stored in
+/// these shards, so neither this nor [`part_of`] may change.
 pub(super) const PARTS: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -18,7 +18,8 @@ pub(super) struct ByDocument<V>(pub(super) Box<[Arc<Part<V>>]>);
 #[derive(Clone, Debug)]
 pub(super) struct Part<V> {
     pub(super) entries: BTreeMap<Arc<str>, V>,
-    /// The serialised form of this shard's entries and its hash, cached once it has been encoded or read.
+    /// The serialised form of this shard's entries and its hash, cached once it has been encoded or
+    /// read.
     pub(super) blob: OnceLock<(BlobId, Bytes)>,
 }
 
@@ -51,12 +52,14 @@ impl<V: Clone + Default> ByDocument<V> {
         self.0.iter().map(|part| part.entries.len()).sum()
     }
 
-    /// Iterates over the documents' entries, in an order that is the same on every node but not alphabetical.
+    /// Iterates over the documents' entries, in an order that is the same on every node but not
+    /// alphabetical.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &V)> {
         self.0.iter().flat_map(|part| &part.entries)
     }
 
-    /// Iterates over the documents' entries, each with the same document's entry in `other`, without a lookup for each.
+    /// Iterates over the documents' entries, each with the same document's entry in `other`,
+    /// without a lookup for each.
     pub(super) fn beside<'a, W>(
         &'a self,
         other: &'a ByDocument<W>,

@@ -1,9 +1,12 @@
-//! A change set is an atomic change to several configuration documents: it is served completely or not at all.
+//! A change set is an atomic change to several configuration documents: it is served completely or
+//! not at all.
 //!
-//! Each document gets its own revision and replicated record. The last revision, called the lead, has the latest timestamp, and its list of
-//! document versions already includes the other revisions. A node that has the lead therefore serves all of them, even if its release does
-//! not support change sets. The other revisions refer to a list that does not exist, so no node accepts one of them as the latest change.
-//! `merge.rs` keeps a change set together when it merges the set with concurrent changes.
+//! Each document gets its own revision and replicated record. The last revision, called the lead,
+//! has the latest timestamp, and its list of document versions already includes the other
+//! revisions. A node that has the lead therefore serves all of them, even if its release does not
+//! support change sets. The other revisions refer to a list that does not exist, so no node accepts
+//! one of them as the latest change. `merge.rs` keeps a change set together when it merges the set
+//! with concurrent changes.
 
 use super::{BlobId, DocumentRevision, Head, Library, LibraryFull, Merged, blob::to_json};
 use crate::hybrid_clock::Hlc;
@@ -14,15 +17,16 @@ use std::{
     time::{Instant, UNIX_EPOCH},
 };
 
-/// A placeholder for the hash of the document list, used by all revisions but the last (the lead) in a change of several configuration
-/// documents. No blob has this hash.
+/// A placeholder for the hash of the document list, used by all revisions but the last (the lead)
+/// in a change of several configuration documents. No blob has this hash.
 const NO_LIST: BlobId = BlobId([0; 32]);
 
 /// An atomic change of several configuration documents: the data that its revisions have in common.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeSet {
     pub node: Arc<str>,
-    /// The logical timestamp of all document revisions in this configuration change, except the last one (the lead).
+    /// The logical timestamp of all document revisions in this configuration change, except the
+    /// last one (the lead).
     pub stamp: u64,
     /// The hash of the list of configuration document versions that was served before this change.
     pub before: BlobId,
@@ -30,13 +34,14 @@ pub struct ChangeSet {
     pub documents: BTreeMap<Arc<str>, Option<BlobId>>,
 }
 
-/// The document revisions that make up one configuration change, sorted by document name. There is at least one.
+/// The document revisions that make up one configuration change, sorted by document name. There is
+/// at least one.
 #[derive(Clone, Debug)]
 pub struct Change(pub(super) Arc<[Arc<Head>]>);
 
 impl ChangeSet {
-    /// Whether `head` is the revision that this change set (an atomic change of several documents) made of its document, or a later
-    /// revision whose author knew that one.
+    /// Whether `head` is the revision that this change set (an atomic change of several documents)
+    /// made of its document, or a later revision whose author knew that one.
     pub(super) fn is_followed_by(&self, head: &Head) -> bool {
         let revision = &head.revision;
         revision.node == self.node && revision.stamp >= self.stamp
@@ -48,8 +53,8 @@ impl ChangeSet {
 }
 
 impl Change {
-    /// Stores a configuration change's revisions in `library` and returns the change. `revisions` are from [`Merged::next_revision`] of
-    /// `base`, sorted by their document.
+    /// Stores a configuration change's revisions in `library` and returns the change. `revisions`
+    /// are from [`Merged::next_revision`] of `base`, sorted by their document.
     pub fn new(
         mut revisions: Vec<DocumentRevision>,
         base: &Merged,
@@ -95,7 +100,8 @@ impl Change {
         Ok(Self(heads.into()))
     }
 
-    /// Returns the last revision of a configuration change, by which members fetch, test and name the whole change.
+    /// Returns the last revision of a configuration change, by which members fetch, test and name
+    /// the whole change.
     pub fn lead(&self) -> &Arc<Head> {
         self.0.last().expect("a change has a revision")
     }

@@ -1,5 +1,5 @@
-//! Maps each existing configuration document to the hash of its content. Copies of the map share their shards, so copying and comparing are
-//! cheap even with thousands of documents.
+//! Maps each existing configuration document to the hash of its content. Copies of the map share
+//! their shards, so copying and comparing are cheap even with thousands of documents.
 
 use super::{
     BlobId,
@@ -56,8 +56,8 @@ impl Contents {
         names
     }
 
-    /// Returns the configuration documents that differ from `before`, sorted by name, each with its content hash, or `None` if it was
-    /// removed.
+    /// Returns the configuration documents that differ from `before`, sorted by name, each with its
+    /// content hash, or `None` if it was removed.
     pub fn changes_since<'a>(&'a self, before: &'a Self) -> Vec<(&'a Arc<str>, Option<BlobId>)> {
         let mut changes = Vec::new();
         for (now, before) in self

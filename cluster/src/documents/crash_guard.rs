@@ -1,9 +1,9 @@
-//! Keeps a node out of an endless crash loop caused by a configuration. Trying a change on one node first does not catch crashes that come
-//! late or only with rare requests.
+//! Keeps a node out of an endless crash loop caused by a configuration. Trying a change on one node
+//! first does not catch crashes that come late or only with rare requests.
 //!
-//! The node records on disk which configuration it is about to load, and marks it as known good once it has run for [`GOOD_AFTER`]. After
-//! [`UNCLEAN_ENDS_MAX`] crashes before that, the node starts with an earlier configuration, and tries the current one again from time to
-//! time.
+//! The node records on disk which configuration it is about to load, and marks it as known good
+//! once it has run for [`GOOD_AFTER`]. After [`UNCLEAN_ENDS_MAX`] crashes before that, the node
+//! starts with an earlier configuration, and tries the current one again from time to time.
 
 use super::BlobId;
 use crate::backoff::backoff;
@@ -21,27 +21,29 @@ const RETRY_MIN: Duration = Duration::from_secs(2 * 60);
 /// The longest wait before the node retries the current configuration after crashing with it.
 const RETRY_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 
-/// Limits how many configurations wait to be marked as known good, and so have to be kept. If the node serves new ones more often than this
-/// interval, only some of them are tracked.
+/// Limits how many configurations wait to be marked as known good, and so have to be kept. If the
+/// node serves new ones more often than this interval, only some of them are tracked.
 const CANDIDATE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Tracks which configurations a node has survived or crashed with. Each is named by the hash of its document list.
+/// Tracks which configurations a node has survived or crashed with. Each is named by the hash of
+/// its document list.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CrashGuard {
     pub good: Option<BlobId>,
-    /// The configuration that the node served last, not counting changes on trial and earlier configurations that it fell back to after
-    /// crashes.
+    /// The configuration that the node served last, not counting changes on trial and earlier
+    /// configurations that it fell back to after crashes.
     pub last: Option<BlobId>,
     /// The configuration that was loaded last, which is the suspect after a crash.
     pub attempt: Option<BlobId>,
-    /// The configuration that a crash would be blamed on now: the current one, the earlier one that the node has fallen back to, or
-    /// neither.
+    /// The configuration that a crash would be blamed on now: the current one, the earlier one that
+    /// the node has fallen back to, or neither.
     at_risk: Option<Risk>,
     unclean_ends: u32,
     /// How often the node has also crashed with the earlier configuration to which it fell back.
     failed_fallbacks: u32,
-    /// The configurations that have not run long enough to be marked as known good, each with the time when the node began to serve it.
+    /// The configurations that have not run long enough to be marked as known good, each with the
+    /// time when the node began to serve it.
     #[serde(skip)]
     candidates: VecDeque<(Instant, BlobId)>,
 }
@@ -56,14 +58,17 @@ enum Risk {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartChoice {
     Current,
-    /// The node starts with the last configuration that is known to run without a crash, or else with the one before the latest change.
+    /// The node starts with the last configuration that is known to run without a crash, or else
+    /// with the one before the latest change.
     Fallback,
-    /// The node starts without any configuration documents, so that at least the admin API and the connections to peers come up.
+    /// The node starts without any configuration documents, so that at least the admin API and the
+    /// connections to peers come up.
     Nothing,
 }
 
 impl CrashGuard {
-    /// Counts a crash of the previous run, if there was one, and chooses the configuration to start with.
+    /// Counts a crash of the previous run, if there was one, and chooses the configuration to start
+    /// with.
     pub fn start(&mut self) -> StartChoice {
         match self.at_risk.take() {
             Some(Risk::Current) => self.unclean_ends = self.unclean_ends.saturating_add(1),
@@ -86,8 +91,8 @@ impl CrashGuard {
         self.failed_fallbacks > 0
     }
 
-    /// Returns the wait before the current configuration is tried again. It is random, so that nodes that crashed together do not retry
-    /// together.
+    /// Returns the wait before the current configuration is tried again. It is random, so that
+    /// nodes that crashed together do not retry together.
     pub fn retry_delay(&self, chance: u64) -> Duration {
         backoff(
             self.unclean_ends.saturating_sub(UNCLEAN_ENDS_MAX) + 1,
@@ -97,8 +102,8 @@ impl CrashGuard {
         )
     }
 
-    /// Records the configuration that is about to be loaded, so that a crash is blamed on it. This `CrashGuard` has to be written to disk
-    /// before the configuration is loaded.
+    /// Records the configuration that is about to be loaded, so that a crash is blamed on it. This
+    /// `CrashGuard` has to be written to disk before the configuration is loaded.
     pub fn before_loading(&mut self, list: BlobId) {
         (self.attempt, self.at_risk) = (Some(list), Some(Risk::Current));
     }
@@ -107,14 +112,14 @@ impl CrashGuard {
         self.at_risk = Some(Risk::Fallback);
     }
 
-    /// Stops blaming crashes on the cluster's configuration. Called when the node stops, serves an earlier configuration instead, or loads
-    /// a proposed change (a draft).
+    /// Stops blaming crashes on the cluster's configuration. Called when the node stops, serves an
+    /// earlier configuration instead, or loads a proposed change (a draft).
     pub fn suspend(&mut self) {
         self.at_risk = None;
     }
 
-    /// Blames crashes on the current configuration again, unless all served configurations are known to be good. Called when the node is
-    /// back at the configuration that it served last.
+    /// Blames crashes on the current configuration again, unless all served configurations are
+    /// known to be good. Called when the node is back at the configuration that it served last.
     pub fn resume(&mut self) {
         self.at_risk = (!self.candidates.is_empty()).then_some(Risk::Current);
     }
@@ -136,15 +141,16 @@ impl CrashGuard {
         (self.last, self.attempt, self.at_risk) = (Some(list), Some(list), Some(Risk::Current));
     }
 
-    /// Returns when the next configuration will have run long enough for [`CrashGuard::advance`] to mark it as known good.
+    /// Returns when the next configuration will have run long enough for [`CrashGuard::advance`] to
+    /// mark it as known good.
     pub fn deadline(&self) -> Option<Instant> {
         self.candidates
             .front()
             .map(|(since, _)| *since + GOOD_AFTER)
     }
 
-    /// Marks as known good the configurations that the node has served for `GOOD_AFTER` without a crash, and resets the crash counts if
-    /// there are any.
+    /// Marks as known good the configurations that the node has served for `GOOD_AFTER` without a
+    /// crash, and resets the crash counts if there are any.
     pub fn advance(&mut self, now: Instant) {
         while self.deadline().is_some_and(|deadline| deadline <= now) {
             self.good = self.candidates.pop_front().map(|(_, list)| list);
@@ -155,7 +161,8 @@ impl CrashGuard {
         }
     }
 
-    /// Returns the hashes of the configurations that the crash guard refers to, whose stored data has to be kept.
+    /// Returns the hashes of the configurations that the crash guard refers to, whose stored data
+    /// has to be kept.
     pub(super) fn lists(&self) -> impl Iterator<Item = BlobId> {
         [self.good, self.last, self.attempt]
             .into_iter()

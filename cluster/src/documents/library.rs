@@ -1,7 +1,9 @@
-//! A node's store (library) of configuration document revisions and their blobs, in memory and on disk. It also decides which to retain.
+//! A node's store (library) of configuration document revisions and their blobs, in memory and on
+//! disk. It also decides which to retain.
 //!
-//! A change is accepted only once all blobs needed to serve it are present, so the library always provides a complete configuration. Other
-//! blobs, such as those of uncommitted changes (drafts), stay in memory for [`UNUSED_KEPT`].
+//! A change is accepted only once all blobs needed to serve it are present, so the library always
+//! provides a complete configuration. Other blobs, such as those of uncommitted changes (drafts),
+//! stay in memory for [`UNUSED_KEPT`].
 
 use super::{
     BlobId, Change, ChangeSet, CrashGuard, DocumentList, Head, Heads, blob::to_json,
@@ -23,16 +25,18 @@ use std::{
 /// How many revisions of each configuration document are kept in its history.
 pub const HISTORY_KEPT: usize = 20;
 
-/// The most bytes that the earlier revisions of all configuration documents may take together. The oldest are dropped first.
+/// The most bytes that the earlier revisions of all configuration documents may take together. The
+/// oldest are dropped first.
 const HISTORY_BYTES: usize = 64 << 20;
 
-/// The most bytes that all blobs (the contents, revisions and version lists of configuration documents) may take together.
+/// The most bytes that all blobs (the contents, revisions and version lists of configuration
+/// documents) may take together.
 const BYTES_MAX: usize = 512 << 20;
 
 const UNUSED_KEPT: Duration = Duration::from_secs(2 * 60);
 
-/// The most shards of document lists that are cached in decoded form: enough for the current list and those of nearly 200 changes before
-/// it.
+/// The most shards of document lists that are cached in decoded form: enough for the current list
+/// and those of nearly 200 changes before it.
 const DECODED_PARTS_MAX: usize = 256;
 
 const BLOB: &str = "blob/";
@@ -50,13 +54,16 @@ pub struct Library {
 struct LibraryState {
     blobs: HashMap<BlobId, Blob>,
     bytes: usize,
-    /// The shards of configuration document lists that are cached in decoded form, the oldest first.
+    /// The shards of configuration document lists that are cached in decoded form, the oldest
+    /// first.
     decoded_parts: VecDeque<BlobId>,
     heads: Heads,
-    /// The hashes of the change sets (atomic changes of several documents) that revisions in `heads` belong to, but whose own blobs have
-    /// not arrived yet. Nodes of releases without change sets pass on only the revisions.
+    /// The hashes of the change sets (atomic changes of several documents) that revisions in
+    /// `heads` belong to, but whose own blobs have not arrived yet. Nodes of releases without
+    /// change sets pass on only the revisions.
     awaited_sets: BTreeSet<BlobId>,
-    /// A counter that grows when the documents' latest revisions (`heads`) change, or an awaited change set arrives.
+    /// A counter that grows when the documents' latest revisions (`heads`) change, or an awaited
+    /// change set arrives.
     generation: u64,
     guard: CrashGuard,
     stored_guard: Bytes,
@@ -70,13 +77,14 @@ struct Blob {
     used: Instant,
     /// Whether the blob is on the disk, or waits to be written.
     is_kept: bool,
-    /// The decoded configuration document, cached while in use so that an unchanged one is recognised by pointer equality. This copy counts
-    /// towards no memory limit.
+    /// The decoded configuration document, cached while in use so that an unchanged one is
+    /// recognised by pointer equality. This copy counts towards no memory limit.
     content: Option<Arc<DocumentContent>>,
-    /// The blob decoded as one shard of a list of configuration document versions. `None` inside if it is not a valid one.
+    /// The blob decoded as one shard of a list of configuration document versions. `None` inside if
+    /// it is not a valid one.
     part: OnceLock<Option<Arc<ListPart>>>,
-    /// Whether the blob is a shard of a configuration document list, and the contents of all its documents are stored. A configuration
-    /// change then need not check them.
+    /// Whether the blob is a shard of a configuration document list, and the contents of all its
+    /// documents are stored. A configuration change then need not check them.
     is_whole: bool,
 }
 
@@ -113,7 +121,8 @@ impl fmt::Display for LibraryFull {
 }
 
 impl Library {
-    /// Loads the blobs and revisions from the disk, blocking. Damaged ones are left out, and fetched from peers again.
+    /// Loads the blobs and revisions from the disk, blocking. Damaged ones are left out, and
+    /// fetched from peers again.
     pub fn open(store: DocumentStore, now: Instant) -> Self {
         let mut state = LibraryState::default();
         let mut heads = Vec::new();
@@ -200,7 +209,8 @@ impl Library {
         self.state().set(id)
     }
 
-    /// Returns all revisions of the configuration change whose last revision is `lead`, or `None` if a part of it is missing.
+    /// Returns all revisions of the configuration change whose last revision is `lead`, or `None`
+    /// if a part of it is missing.
     pub fn change(&self, lead: BlobId) -> Option<Change> {
         let state = self.state();
         let lead = state.head(lead)?;
@@ -214,7 +224,8 @@ impl Library {
             .map(Change)
     }
 
-    /// Returns the list of configuration documents and their versions that was served before the revision `head` was made.
+    /// Returns the list of configuration documents and their versions that was served before the
+    /// revision `head` was made.
     pub fn list_before(&self, head: &Head) -> Option<DocumentList> {
         let state = self.state();
         state.list(
@@ -224,8 +235,9 @@ impl Library {
         )
     }
 
-    /// Returns the blobs to fetch next for a configuration document's revision; they may refer to further blobs. Set `with_list` for the
-    /// latest change, because its list of all document versions is served and is therefore needed too.
+    /// Returns the blobs to fetch next for a configuration document's revision; they may refer to
+    /// further blobs. Set `with_list` for the latest change, because its list of all document
+    /// versions is served and is therefore needed too.
     pub fn missing(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let state = self.state();
         state
@@ -235,7 +247,8 @@ impl Library {
             .collect()
     }
 
-    /// Marks the blobs of a configuration document's uncommitted revision as used now, so that they are kept for another `UNUSED_KEPT`.
+    /// Marks the blobs of a configuration document's uncommitted revision as used now, so that they
+    /// are kept for another `UNUSED_KEPT`.
     pub fn touch(&self, revision: BlobId, now: Instant) {
         let mut state = self.state();
         for id in state.wanted(revision, true) {
@@ -243,15 +256,17 @@ impl Library {
         }
     }
 
-    /// Marks the blobs that a document revision needs, so that the next write stores them on the disk.
+    /// Marks the blobs that a document revision needs, so that the next write stores them on the
+    /// disk.
     pub fn keep(&self, revision: BlobId) {
         let mut state = self.state();
         let wanted = state.wanted(revision, true);
         state.keep(wanted);
     }
 
-    /// Accepts those of these document revisions whose blobs this node has, and returns the newly accepted ones. A revision that would be
-    /// the latest of all is only accepted if the node also has the list of document versions that it was checked with.
+    /// Accepts those of these document revisions whose blobs this node has, and returns the newly
+    /// accepted ones. A revision that would be the latest of all is only accepted if the node also
+    /// has the list of document versions that it was checked with.
     pub fn admit(&self, revisions: &[BlobId]) -> Vec<Arc<Head>> {
         let mut state = self.state();
         let whole = revisions
@@ -298,18 +313,20 @@ impl Library {
         look(&self.state().heads)
     }
 
-    /// Calls `act` with the crash guard, which tracks the configurations that the node has crashed with. [`Library::write`] stores the
-    /// guard, with the document lists that it names.
+    /// Calls `act` with the crash guard, which tracks the configurations that the node has crashed
+    /// with. [`Library::write`] stores the guard, with the document lists that it names.
     pub fn guard<T>(&self, act: impl FnOnce(&mut CrashGuard) -> T) -> T {
         act(&mut self.state().guard)
     }
 
-    /// Returns the revisions of a configuration document that this node has stored, the latest first.
+    /// Returns the revisions of a configuration document that this node has stored, the latest
+    /// first.
     pub fn history(&self, document: &str) -> Vec<Arc<Head>> {
         self.state().history(document).0
     }
 
-    /// Drops the blobs that are no longer needed. Returns the ids of the missing blobs of the revision history, which peers may have.
+    /// Drops the blobs that are no longer needed. Returns the ids of the missing blobs of the
+    /// revision history, which peers may have.
     pub fn tidy(&self, now: Instant) -> Vec<BlobId> {
         let mut state = self.state();
         for blob in state.blobs.values_mut() {
@@ -397,7 +414,8 @@ impl Library {
         missing
     }
 
-    /// Writes all pending changes to disk atomically, and blocks meanwhile. After an error, the next write tries again.
+    /// Writes all pending changes to disk atomically, and blocks meanwhile. After an error, the
+    /// next write tries again.
     pub fn write(&self) -> Result<(), StoreError> {
         let _writing = lock(&self.disk_access);
         let mut changes = {
@@ -471,8 +489,8 @@ impl LibraryState {
         serde_json::from_slice(self.blob(id)?).ok()
     }
 
-    /// Returns the other document revisions of the configuration change whose last revision is `lead`, or `None` if a needed blob is
-    /// missing.
+    /// Returns the other document revisions of the configuration change whose last revision is
+    /// `lead`, or `None` if a needed blob is missing.
     fn rest_of_set(&self, lead: &Head) -> Option<Vec<BlobId>> {
         let Some(set) = lead.revision.set else {
             return Some(Vec::new());
@@ -554,8 +572,9 @@ impl LibraryState {
         needed
     }
 
-    /// Returns the hashes of the blobs that a configuration document's revision needs, with those of its list of document versions if
-    /// `with_list` is set. The result lacks blobs that only a still missing blob refers to.
+    /// Returns the hashes of the blobs that a configuration document's revision needs, with those
+    /// of its list of document versions if `with_list` is set. The result lacks blobs that only a
+    /// still missing blob refers to.
     fn needed(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let Some(head) = self.head(revision) else {
             return vec![revision];
@@ -570,9 +589,10 @@ impl LibraryState {
         needed
     }
 
-    /// Returns the blobs that a document revision needs, plus those of its change set (an atomic change of several documents). A node can
-    /// serve the latest change without the latter, but needs them for a trial of it, to merge it with others, and to return to the
-    /// configuration before it.
+    /// Returns the blobs that a document revision needs, plus those of its change set (an atomic
+    /// change of several documents). A node can serve the latest change without the latter, but
+    /// needs them for a trial of it, to merge it with others, and to return to the configuration
+    /// before it.
     fn wanted(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let mut wanted = self.needed(revision, with_list);
         let Some((set, head)) = self
@@ -589,8 +609,9 @@ impl LibraryState {
         wanted
     }
 
-    /// Returns the blobs that a list of configuration documents needs. It omits the content of the document `replaced`, and the contents in
-    /// shards of the list that are already stored completely.
+    /// Returns the blobs that a list of configuration documents needs. It omits the content of the
+    /// document `replaced`, and the contents in shards of the list that are already stored
+    /// completely.
     fn needed_by_list(&self, id: BlobId, replaced: Option<&str>) -> Vec<BlobId> {
         let parts = self
             .blob(id)
@@ -610,7 +631,8 @@ impl LibraryState {
             .collect()
     }
 
-    /// Returns a document's recent revisions, latest first, and the ids of those that belong among them but are missing.
+    /// Returns a document's recent revisions, latest first, and the ids of those that belong among
+    /// them but are missing.
     fn history(&self, document: &str) -> (Vec<Arc<Head>>, Vec<BlobId>) {
         let mut next: BinaryHeap<(u64, BlobId)> = self
             .heads

@@ -1,4 +1,5 @@
-//! A snapshot of the versions of all configuration documents. It is stored in shards, so that a change rewrites only one shard.
+//! A snapshot of the versions of all configuration documents. It is stored in shards, so that a
+//! change rewrites only one shard.
 
 use super::{
     BlobId, Contents, DocumentRevision, Head,
@@ -22,12 +23,14 @@ impl PartialEq for DocumentList {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ListEntry {
-    /// The served version of the configuration document; `None` if all its revisions were set aside because they conflict with other
-    /// changes.
+    /// The served version of the configuration document; `None` if all its revisions were set aside
+    /// because they conflict with other changes.
     pub served: Option<ServedVersion>,
-    /// For each node, the timestamp of its latest change to the document that this list has taken into account, whether served or not.
+    /// For each node, the timestamp of its latest change to the document that this list has taken
+    /// into account, whether served or not.
     pub known: BTreeMap<Arc<str>, u64>,
-    /// A later revision of the document that is not served because it conflicts with other documents, and the reason.
+    /// A later revision of the document that is not served because it conflicts with other
+    /// documents, and the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aside: Option<(BlobId, String)>,
 }
@@ -39,8 +42,8 @@ pub struct ServedVersion {
     pub content: Option<BlobId>,
     pub stamp: u64,
     pub node: Arc<str>,
-    /// The hash of the [`ChangeSet`](super::ChangeSet) that the revision belongs to, if several configuration documents were changed
-    /// atomically.
+    /// The hash of the [`ChangeSet`](super::ChangeSet) that the revision belongs to, if several
+    /// configuration documents were changed atomically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set: Option<BlobId>,
 }
@@ -97,7 +100,8 @@ impl DocumentList {
         self.0.iter().map(|(name, _)| name)
     }
 
-    /// Returns the configuration documents of this list that have another version in `other`, each with both versions.
+    /// Returns the configuration documents of this list that have another version in `other`, each
+    /// with both versions.
     pub fn differing<'a>(
         &'a self,
         other: &'a Self,
@@ -123,7 +127,8 @@ impl DocumentList {
             .filter(|(_, [own, other])| own != other)
     }
 
-    /// Returns the same as [`DocumentList::contents`], but cheaply, by updating the `contents` of the similar list `before`.
+    /// Returns the same as [`DocumentList::contents`], but cheaply, by updating the `contents` of
+    /// the similar list `before`.
     pub fn contents_after(&self, before: &Self, contents: &Contents) -> Contents {
         let mut contents = contents.clone();
         for (name, [_, own]) in before.differing(self) {
@@ -168,8 +173,8 @@ impl DocumentList {
         entry.aside = None;
     }
 
-    /// Records in a configuration document's entry that this list has taken into account the revision `head`, and all revisions that its
-    /// author knew. Returns the entry.
+    /// Records in a configuration document's entry that this list has taken into account the
+    /// revision `head`, and all revisions that its author knew. Returns the entry.
     pub(super) fn note(&mut self, head: &Head) -> &mut ListEntry {
         let revision = &head.revision;
         let entry = self.0.get_or_add(&revision.document);
@@ -190,7 +195,8 @@ impl DocumentList {
             .is_some_and(|entry| entry.knows(node, stamp))
     }
 
-    /// Serialises the index of this configuration document list, which holds the hashes of its shards. Returns the index's hash and bytes.
+    /// Serialises the index of this configuration document list, which holds the hashes of its
+    /// shards. Returns the index's hash and bytes.
     pub fn encode(&self) -> (BlobId, Bytes) {
         let index = to_json(
             &self

@@ -1,8 +1,11 @@
-//! Decides which version of each document is served. The result depends on the changes alone, not on the order in which they arrived.
+//! Decides which version of each document is served. The result depends on the changes alone, not
+//! on the order in which they arrived.
 //!
-//! The latest change was validated against a list of document versions, so the change and that list together are a valid configuration.
-//! Concurrent changes, which its author did not know, are added if the configuration stays valid. The others are set aside (not served)
-//! until their document is changed again. The revisions of an atomic change to several documents are added or set aside together.
+//! The latest change was validated against a list of document versions, so the change and that list
+//! together are a valid configuration. Concurrent changes, which its author did not know, are added
+//! if the configuration stays valid. The others are set aside (not served) until their document is
+//! changed again. The revisions of an atomic change to several documents are added or set aside
+//! together.
 
 mod units;
 
@@ -18,22 +21,25 @@ use units::Unit;
 /// The latest revision that each node has made of each configuration document.
 #[derive(Clone, Default, Debug)]
 pub struct Heads {
-    /// For each configuration document, the latest revision that each node has made, sorted by node.
+    /// For each configuration document, the latest revision that each node has made, sorted by
+    /// node.
     all: ByDocument<Vec<Arc<Head>>>,
     latest: Option<Arc<Head>>,
 }
 
-/// The result of merging document changes: the changes, and the version of each document that is served.
+/// The result of merging document changes: the changes, and the version of each document that is
+/// served.
 #[derive(Clone, Default, Debug)]
 pub struct Merged {
     pub heads: Heads,
     pub list: DocumentList,
-    /// Whether the merge has taken all of the latest document revisions into account. It skips those of an atomic change of several
-    /// documents until all of that change has arrived.
+    /// Whether the merge has taken all of the latest document revisions into account. It skips
+    /// those of an atomic change of several documents until all of that change has arrived.
     is_decided: bool,
 }
 
-/// A change of a configuration document that is not served, and that no author has knowingly replaced.
+/// A change of a configuration document that is not served, and that no author has knowingly
+/// replaced.
 #[derive(Clone, Debug)]
 pub struct Conflict {
     pub change: Arc<Head>,
@@ -42,16 +48,17 @@ pub struct Conflict {
 
 #[derive(Clone, Debug)]
 pub enum ConflictReason {
-    /// The document's change is not served because it conflicts with concurrent changes of other configuration documents. The string says
-    /// why.
+    /// The document's change is not served because it conflicts with concurrent changes of other
+    /// configuration documents. The string says why.
     SetAside(String),
-    /// The change lost against the given concurrent change to the same document, which has a later timestamp.
+    /// The change lost against the given concurrent change to the same document, which has a later
+    /// timestamp.
     Lost(Arc<Head>),
 }
 
 impl Heads {
-    /// Stores a revision of a configuration document if it is later than the last one that the same node made of it. Returns whether it
-    /// was.
+    /// Stores a revision of a configuration document if it is later than the last one that the same
+    /// node made of it. Returns whether it was.
     pub fn insert(&mut self, head: Arc<Head>) -> bool {
         let is_new = !self.has(
             &head.revision.document,
@@ -77,8 +84,8 @@ impl Heads {
         is_new
     }
 
-    /// Whether the revision of a configuration document that `node` made at the logical time `stamp`, or a later one by that node, is
-    /// stored.
+    /// Whether the revision of a configuration document that `node` made at the logical time
+    /// `stamp`, or a later one by that node, is stored.
     pub fn has(&self, document: &str, node: &str, stamp: u64) -> bool {
         self.of(document)
             .any(|head| *head.revision.node == *node && head.revision.stamp >= stamp)
@@ -106,8 +113,9 @@ impl Heads {
             .filter(|head| !self.of(document).any(|other| other.knew(head)))
     }
 
-    /// Decides which version of each configuration document is served. `list` has the document versions that the latest change was checked
-    /// with. `fits` validates changes: it gets the contents served so far, the same with the changes, and those changes, and has to answer
+    /// Decides which version of each configuration document is served. `list` has the document
+    /// versions that the latest change was checked with. `fits` validates changes: it gets the
+    /// contents served so far, the same with the changes, and those changes, and has to answer
     /// alike on all nodes. `similar` is another merge result, which only saves time.
     pub fn merge(
         self,
@@ -183,8 +191,8 @@ impl Heads {
         }
     }
 
-    /// Returns each node's latest revisions of configuration documents that are not merged into `list` yet, grouped by document. `similar`
-    /// is another merge result, which only saves time.
+    /// Returns each node's latest revisions of configuration documents that are not merged into
+    /// `list` yet, grouped by document. `similar` is another merge result, which only saves time.
     fn unknown_to(&self, list: &DocumentList, similar: Option<&Merged>) -> Vec<Arc<Head>> {
         let is_known = |part: &usize| {
             let is_same = |it: &Merged| {
@@ -210,8 +218,9 @@ impl Heads {
         unknown
     }
 
-    /// Picks the next revision to serve from `unknown`, the revisions of one configuration document that `list` has not merged yet. That is
-    /// the latest one that no other has superseded, if it is later than the version in `list`.
+    /// Picks the next revision to serve from `unknown`, the revisions of one configuration document
+    /// that `list` has not merged yet. That is the latest one that no other has superseded, if it
+    /// is later than the version in `list`.
     fn successor<'h>(
         &self,
         unknown: &'h [Arc<Head>],
@@ -237,7 +246,8 @@ impl Heads {
 }
 
 impl Merged {
-    /// Creates a merge result from a document list that was served earlier, without the changes that led to it.
+    /// Creates a merge result from a document list that was served earlier, without the changes
+    /// that led to it.
     pub fn of_list(list: DocumentList) -> Self {
         Self {
             list,
@@ -245,8 +255,8 @@ impl Merged {
         }
     }
 
-    /// Returns the names of all configuration documents whose served version or latest revisions differ from `before`. It may include a few
-    /// unchanged ones, and duplicates.
+    /// Returns the names of all configuration documents whose served version or latest revisions
+    /// differ from `before`. It may include a few unchanged ones, and duplicates.
     pub fn touched_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Arc<str>> {
         let lists = self
             .list
@@ -284,7 +294,8 @@ impl Merged {
         conflicts
     }
 
-    /// Returns the served revision of a configuration document, unless the node that made it has since made a later one.
+    /// Returns the served revision of a configuration document, unless the node that made it has
+    /// since made a later one.
     pub fn served_head(&self, document: &str) -> Option<&Arc<Head>> {
         let version = self.list.version(document)?;
         self.heads
@@ -316,7 +327,8 @@ impl Merged {
             .collect()
     }
 
-    /// Says why `change` is not served, given its document's `entry`. `None` while the records that decide this are still under way.
+    /// Says why `change` is not served, given its document's `entry`. `None` while the records that
+    /// decide this are still under way.
     fn conflict_reason(&self, change: &Head, entry: &ListEntry) -> Option<ConflictReason> {
         if let Some((aside, why)) = &entry.aside
             && *aside == change.id
@@ -332,7 +344,8 @@ impl Merged {
             return Some(ConflictReason::Lost(winner.clone()));
         }
 
-        // An entry holds one reason, which is dropped when an older concurrent change of the document arrives afterwards.
+        // An entry holds one reason, which is dropped when an older concurrent change of the
+        // document arrives afterwards.
         let served = entry
             .served
             .as_ref()
@@ -343,8 +356,8 @@ impl Merged {
             .then(|| ConflictReason::SetAside("the two could not be served together".into()))
     }
 
-    /// Creates a revision of `document` that is ordered after all known changes, whatever the clock says. It has no content and no author
-    /// yet. `list` is the hash of [`Merged::list`].
+    /// Creates a revision of `document` that is ordered after all known changes, whatever the clock
+    /// says. It has no content and no author yet. `list` is the hash of [`Merged::list`].
     pub fn next_revision(
         &self,
         document: &str,

@@ -1,4 +1,5 @@
-//! One revision of a configuration document, and the replicated record that announces it to other nodes.
+//! One revision of a configuration document, and the replicated record that announces it to other
+//! nodes.
 
 use super::{BlobId, blob::to_json};
 use crate::replica::{Record, RecordEdit, RecordId, RecordKind};
@@ -6,7 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The number of the only field group in a [`ChangeRecord`], the replicated record of a configuration change.
+/// The number of the only field group in a [`ChangeRecord`], the replicated record of a
+/// configuration change.
 const CHANGE_GROUP: u32 = 1;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,23 +26,27 @@ pub struct DocumentRevision {
     pub content: Option<BlobId>,
     /// The revision of this document that was served before.
     pub parent: Option<BlobId>,
-    /// The conflicts that this revision resolves: revisions of the same configuration document that were not served, and that the author
-    /// could see.
+    /// The conflicts that this revision resolves: revisions of the same configuration document that
+    /// were not served, and that the author could see.
     pub settles: Vec<BlobId>,
-    /// For each node, the timestamp of its latest change to this document that was known when this revision was made.
+    /// For each node, the timestamp of its latest change to this document that was known when this
+    /// revision was made.
     pub knew: BTreeMap<Arc<str>, u64>,
-    /// The hash of the list of configuration document versions that was served before this revision. The revision was validated together
-    /// with the other documents in that list.
+    /// The hash of the list of configuration document versions that was served before this
+    /// revision. The revision was validated together with the other documents in that list.
     pub list: BlobId,
-    /// The routes of this configuration document that had access restrictions, as the revision's author saw them.
+    /// The routes of this configuration document that had access restrictions, as the revision's
+    /// author saw them.
     pub protected: Vec<Arc<str>>,
-    /// The ids of the routes that had access restrictions and that this change opens to every caller. The author has explicitly allowed
-    /// that.
+    /// The ids of the routes that had access restrictions and that this change opens to every
+    /// caller. The author has explicitly allowed that.
     pub opened: Vec<Arc<str>>,
-    /// The patterns of the document names that the author was allowed to change. The list is empty if the author was not restricted.
+    /// The patterns of the document names that the author was allowed to change. The list is empty
+    /// if the author was not restricted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confinement: Vec<Arc<str>>,
-    /// The [`ChangeSet`](super::ChangeSet) that this revision belongs to, if several configuration documents were changed atomically.
+    /// The [`ChangeSet`](super::ChangeSet) that this revision belongs to, if several configuration
+    /// documents were changed atomically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set: Option<BlobId>,
 }
@@ -52,7 +58,8 @@ pub struct Head {
     pub revision: DocumentRevision,
 }
 
-/// A replicated record that names the latest revision that one node has made of one configuration document.
+/// A replicated record that names the latest revision that one node has made of one configuration
+/// document.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeRecord {
     pub document: Arc<str>,
@@ -66,8 +73,8 @@ impl DocumentRevision {
         to_json(self)
     }
 
-    /// Returns the revisions of the configuration document that this one replaces: the one served before it, and the conflicts that it
-    /// resolves.
+    /// Returns the revisions of the configuration document that this one replaces: the one served
+    /// before it, and the conflicts that it resolves.
     pub fn predecessors(&self) -> impl Iterator<Item = BlobId> {
         self.parent.into_iter().chain(self.settles.iter().copied())
     }
@@ -79,8 +86,8 @@ impl Head {
         (self.revision.stamp, &self.revision.node, self.id)
     }
 
-    /// Whether the author of this revision knew `other`, another revision of the same configuration document, so that the two are not
-    /// concurrent.
+    /// Whether the author of this revision knew `other`, another revision of the same configuration
+    /// document, so that the two are not concurrent.
     pub fn knew(&self, other: &Self) -> bool {
         self.revision
             .knew
@@ -105,8 +112,8 @@ impl Head {
 }
 
 impl ChangeRecord {
-    /// Decodes the replicated record that announces a configuration document's revision. Returns `None` for a record of another kind, or an
-    /// invalid one.
+    /// Decodes the replicated record that announces a configuration document's revision. Returns
+    /// `None` for a record of another kind, or an invalid one.
     pub fn of(record: &Record) -> Option<Self> {
         if record.kind != RecordKind::DOCUMENT {
             return None;

@@ -1,5 +1,5 @@
-//! Tests of storing and merging configuration documents. Each test node is a `Library`, and each document is a line of words in which `+a`
-//! defines the name `a`, and `a` refers to it.
+//! Tests of storing and merging configuration documents. Each test node is a `Library`, and each
+//! document is a line of words in which `+a` defines the name `a`, and `a` refers to it.
 
 use super::*;
 use crate::{
@@ -167,7 +167,8 @@ impl TestNode {
         Some(change)
     }
 
-    /// Copies change records and their blobs from the node `other`. The bit mask `some` selects the records.
+    /// Copies change records and their blobs from the node `other`. The bit mask `some` selects the
+    /// records.
     fn hear(&self, other: &Self, some: u32) {
         let ids: Vec<BlobId> = other
             .library
@@ -409,7 +410,8 @@ fn a_set_is_served_whole_or_not_at_all_whichever_of_its_records_have_come() {
 
 #[test]
 fn a_set_wins_or_loses_as_a_whole_against_the_other_side_of_a_cut() {
-    // When the other side changes `a`, whether this side makes a further change afterwards, and what is served then.
+    // When the other side changes `a`, whether this side makes a further change afterwards, and
+    // what is served then.
     for (clock, goes_on, served, conflicts) in [
         (5, false, "a=set, b=set", 1),
         (20, false, "a=other", 2),
@@ -448,7 +450,8 @@ fn the_same_set_from_two_nodes_is_no_conflict() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(input_size(16, 256)))]
 
-    /// Each change set in this test gives documents `a` and `b` the same content. All other changes are to document `c`.
+    /// Each change set in this test gives documents `a` and `b` the same content. All other changes
+    /// are to document `c`.
     #[test]
     fn no_node_ever_serves_a_part_of_a_set(
         steps in prop::collection::vec(

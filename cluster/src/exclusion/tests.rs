@@ -3,7 +3,8 @@
 use super::*;
 use crate::member::MemberLiveness;
 
-/// The view of the first of the live members. Each letter is a member, and earlier letters were started earlier.
+/// The view of the first of the live members. Each letter is a member, and earlier letters were
+/// started earlier.
 fn view(alive: &str, gone: &str) -> ClusterView {
     let names: Vec<String> = alive
         .chars()
@@ -36,7 +37,8 @@ fn refusal(by: &str, reason: Reason, side: Side) -> LinkRefusal {
     }
 }
 
-/// Whether a node that has been a member gives way after it was refused at these seconds, at the last of them.
+/// Whether a node that has been a member gives way after it was refused at these seconds, at the
+/// last of them.
 fn gives_way(view: &ClusterView, refusal: &LinkRefusal, seconds: &[u64]) -> bool {
     let start = Instant::now();
     let mut exclusions = Exclusions::default();

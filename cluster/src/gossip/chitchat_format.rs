@@ -1,8 +1,10 @@
-//! Reads and writes the parts of the chitchat gossip library's wire format (version 0) that shoal has to handle itself.
+//! Reads and writes the parts of the chitchat gossip library's wire format (version 0) that shoal
+//! has to handle itself.
 //!
-//! A digest is a count followed by one entry for each incarnation (run) of a member. A delta, which carries state changes, is a stream of
-//! blocks. Messages written by chitchat are parsed only to encode them more compactly. Messages for chitchat to read are always rebuilt
-//! here from validated content.
+//! A digest is a count followed by one entry for each incarnation (run) of a member. A delta, which
+//! carries state changes, is a stream of blocks. Messages written by chitchat are parsed only to
+//! encode them more compactly. Messages for chitchat to read are always rebuilt here from validated
+//! content.
 
 use prost::encoding::{decode_varint, encoded_len_varint};
 use std::{
@@ -13,7 +15,8 @@ use std::{
 const MAGIC: u16 = 45_139;
 const VERSION: u8 = 0;
 
-/// Identifies one run (incarnation) of a cluster member in one gossip group. chitchat, the gossip library, treats each as a separate node.
+/// Identifies one run (incarnation) of a cluster member in one gossip group. chitchat, the gossip
+/// library, treats each as a separate node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct IncarnationId {
     pub(super) name: Arc<str>,
@@ -22,19 +25,22 @@ pub(super) struct IncarnationId {
 }
 
 impl IncarnationId {
-    /// Returns the encoded length in bytes of this member's entry in a gossip digest, in the format of the chitchat library.
+    /// Returns the encoded length in bytes of this member's entry in a gossip digest, in the format
+    /// of the chitchat library.
     pub(super) fn entry_len(&self) -> usize {
         let address = if self.address.is_ipv4() { 7 } else { 19 };
         2 + self.name.len() + 8 + address + 24
     }
 }
 
-/// An entry of a gossip digest: the heartbeat and state version of one incarnation (run) of a member.
+/// An entry of a gossip digest: the heartbeat and state version of one incarnation (run) of a
+/// member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct DigestEntry {
     pub(super) id: IncarnationId,
     pub(super) heartbeat: u64,
-    /// The version of the member's state up to which the tombstones of deleted gossip keys have been removed.
+    /// The version of the member's state up to which the tombstones of deleted gossip keys have
+    /// been removed.
     pub(super) collected: u64,
     pub(super) version: u64,
 }
@@ -65,14 +71,16 @@ impl MessageKind {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct ParsedMessage<'a> {
     pub(super) kind: MessageKind,
-    /// The gossip message's digest: the heartbeat and state version of each member that it lists. Empty in an Ack, the last message of an
-    /// exchange.
+    /// The gossip message's digest: the heartbeat and state version of each member that it lists.
+    /// Empty in an Ack, the last message of an exchange.
     pub(super) digest: Vec<DigestEntry>,
-    /// The gossip message's delta (changes of members' state), still encoded in blocks. Empty in a Syn, the first message of an exchange.
+    /// The gossip message's delta (changes of members' state), still encoded in blocks. Empty in a
+    /// Syn, the first message of an exchange.
     pub(super) delta: &'a [u8],
 }
 
-/// Parses a chitchat message. Returns `None` unless it is a valid Syn, SynAck or Ack of the supported version.
+/// Parses a chitchat message. Returns `None` unless it is a valid Syn, SynAck or Ack of the
+/// supported version.
 pub(super) fn read(bytes: &[u8]) -> Option<ParsedMessage<'_>> {
     let mut rest = ByteReader(bytes);
     if rest.u16()? != MAGIC || rest.u8()? != VERSION {
@@ -105,8 +113,8 @@ pub(super) fn read(bytes: &[u8]) -> Option<ParsedMessage<'_>> {
     })
 }
 
-/// Encodes a gossip message in the format of chitchat, the gossip library, for this node's own instance of it to read. `delta` has the
-/// changes of members' state, already encoded in blocks.
+/// Encodes a gossip message in the format of chitchat, the gossip library, for this node's own
+/// instance of it to read. `delta` has the changes of members' state, already encoded in blocks.
 pub(super) fn write(
     kind: MessageKind,
     ring: &str,
@@ -159,7 +167,8 @@ pub(super) fn put_ip(bytes: &mut Vec<u8>, ip: IpAddr) {
     }
 }
 
-/// Reads values from the front of a byte slice. Each method returns `None` if too few bytes are left.
+/// Reads values from the front of a byte slice. Each method returns `None` if too few bytes are
+/// left.
 pub(super) struct ByteReader<'a>(pub(super) &'a [u8]);
 
 impl<'a> ByteReader<'a> {
@@ -191,7 +200,8 @@ impl<'a> ByteReader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// A number with seven bits in each byte, the lowest first. Encodings that are longer than necessary are rejected.
+    /// A number with seven bits in each byte, the lowest first. Encodings that are longer than
+    /// necessary are rejected.
     pub(super) fn varint(&mut self) -> Option<u64> {
         let before = self.0.len();
         let number = decode_varint(&mut self.0).ok()?;

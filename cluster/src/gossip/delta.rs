@@ -1,27 +1,31 @@
-//! Validates a gossip delta (changes of members' state) from a peer before chitchat, the gossip library, reads it.
+//! Validates a gossip delta (changes of members' state) from a peer before chitchat, the gossip
+//! library, reads it.
 //!
-//! chitchat trusts its peers. Some deltas make it panic (a version that goes back, a key that does not begin with an
-//! ASCII character), some grow a thousandfold when they are unpacked, and any peer could overwrite this node's own
-//! state. Validated deltas do none of that. A single invalid change is left out, as if its member had not made it. A
-//! delta that no chitchat would write is rejected as a whole.
+//! chitchat trusts its peers. Some deltas make it panic (a version that goes back, a key that does
+//! not begin with an ASCII character), some grow a thousandfold when they are unpacked, and any
+//! peer could overwrite this node's own state. Validated deltas do none of that. A single invalid
+//! change is left out, as if its member had not made it. A delta that no chitchat would write is
+//! rejected as a whole.
 
 use super::chitchat_format::{ByteReader, IncarnationId};
 use std::collections::BTreeSet;
 
-/// The maximum length in bytes of a decompressed gossip delta (changes of members' state). The rest of a longer one is ignored, and the
-/// peer sends it again in the next gossip exchange.
+/// The maximum length in bytes of a decompressed gossip delta (changes of members' state). The rest
+/// of a longer one is ignored, and the peer sends it again in the next gossip exchange.
 const RAW_MAX: usize = 256 << 10;
 
 /// The maximum length in bytes of one decompressed block of a gossip delta.
 const BLOCK_MAX: usize = u16::MAX as usize;
 
-/// The maximum number of blocks in a gossip delta. chitchat, the gossip library, fills a block with 16 KiB before it begins another one, so
-/// that [`RAW_MAX`] bytes need a quarter of this number. Each block costs time, even an empty one.
+/// The maximum number of blocks in a gossip delta. chitchat, the gossip library, fills a block with
+/// 16 KiB before it begins another one, so that [`RAW_MAX`] bytes need a quarter of this number.
+/// Each block costs time, even an empty one.
 const BLOCKS_MAX: usize = 64;
 
 /// The longest gossip key, in bytes. The keys that members really publish are much shorter.
 pub(super) const KEY_MAX: usize = 192;
-/// The longest gossip value, in bytes. What members publish about themselves or relay about others is much shorter.
+/// The longest gossip value, in bytes. What members publish about themselves or relay about others
+/// is much shorter.
 pub(super) const VALUE_MAX: usize = 4_096;
 
 pub(super) const NODE: u8 = 0;
@@ -46,7 +50,8 @@ pub(super) struct ValidatedDelta {
     pub(super) left_out: u64,
 }
 
-/// Validates the encoded blocks of a gossip delta. `wanted` decides whether changes of a member's incarnation are accepted at all.
+/// Validates the encoded blocks of a gossip delta. `wanted` decides whether changes of a member's
+/// incarnation are accepted at all.
 pub(super) fn validate(
     blocks: &[u8],
     mut wanted: impl FnMut(&IncarnationId) -> bool,
@@ -105,7 +110,8 @@ pub(super) fn validate(
                 }
             }
             DeltaOperation::Version => {
-                // This operation is for a state without changes. Together with changes it could set the version back.
+                // This operation is for a state without changes. Together with changes it could set
+                // the version back.
                 let member = progress
                     .as_mut()
                     .filter(|member| !member.closed && member.version == 0)
@@ -133,8 +139,8 @@ struct MemberProgress {
 }
 
 impl MemberProgress {
-    /// Ends a member's section of a gossip delta. If validation has removed all its changes, adds its version alone. Otherwise the peer
-    /// would resend them for ever.
+    /// Ends a member's section of a gossip delta. If validation has removed all its changes, adds
+    /// its version alone. Otherwise the peer would resend them for ever.
     fn end(member: Option<Self>, kept: &mut Vec<u8>) {
         if let Some(Self {
             wanted: true,
@@ -179,8 +185,8 @@ impl DeltaOperation {
     }
 }
 
-/// Whether a cluster member of any release could have gossiped this key and value. Unknown keys are accepted, because a newer release may
-/// use them.
+/// Whether a cluster member of any release could have gossiped this key and value. Unknown keys are
+/// accepted, because a newer release may use them.
 fn is_sound(key: &str, value: &str, status: u8) -> bool {
     let graphic = |text: &str| {
         text.bytes()
@@ -194,7 +200,8 @@ fn is_sound(key: &str, value: &str, status: u8) -> bool {
         && status != 2
 }
 
-/// Decompresses a gossip delta into its encoded operations. Returns `None` if it is malformed or longer than [`RAW_MAX`].
+/// Decompresses a gossip delta into its encoded operations. Returns `None` if it is malformed or
+/// longer than [`RAW_MAX`].
 pub(super) fn unpacked(blocks: &[u8]) -> Option<Vec<u8>> {
     unpack(blocks)
         .ok()
@@ -202,7 +209,8 @@ pub(super) fn unpacked(blocks: &[u8]) -> Option<Vec<u8>> {
         .map(|(raw, _)| raw)
 }
 
-/// Decompresses the blocks of a gossip delta. Returns its operations as one sequence of bytes, and whether they were truncated.
+/// Decompresses the blocks of a gossip delta. Returns its operations as one sequence of bytes, and
+/// whether they were truncated.
 fn unpack(blocks: &[u8]) -> Result<(Vec<u8>, bool), MalformedDelta> {
     let mut rest = ByteReader(blocks);
     let mut raw = Vec::new();
@@ -235,7 +243,8 @@ fn unpack(blocks: &[u8]) -> Result<(Vec<u8>, bool), MalformedDelta> {
     Err(MalformedDelta)
 }
 
-/// Packs the operations of a gossip delta into blocks. They are not compressed, because only this process's gossip library reads them.
+/// Packs the operations of a gossip delta into blocks. They are not compressed, because only this
+/// process's gossip library reads them.
 pub(super) fn pack(raw: &[u8]) -> Vec<u8> {
     let mut blocks = Vec::with_capacity(raw.len() + 16);
     for block in raw.chunks(BLOCK_MAX) {

@@ -1,7 +1,8 @@
 //! Tracks the members and regions that an operator has removed from the cluster ("forgotten").
 //!
-//! A removal covers all runs of a member up to a generation (run number), so the member can rejoin only with a higher generation. Every
-//! node that learns of a removal keeps the entry for a day, which is longer than any node remembers the member itself.
+//! A removal covers all runs of a member up to a generation (run number), so the member can rejoin
+//! only with a higher generation. Every node that learns of a removal keeps the entry for a day,
+//! which is longer than any node remembers the member itself.
 
 use super::published_state::FORGOTTEN_MAX;
 use std::{
@@ -22,7 +23,8 @@ pub(super) struct ForgottenMembers {
 pub(super) struct ForgottenEntry {
     pub(super) generation: u64,
     until: Instant,
-    /// Whether the operator's request to remove the member or region from the cluster was made on this node, and not learned by gossip.
+    /// Whether the operator's request to remove the member or region from the cluster was made on
+    /// this node, and not learned by gossip.
     pub(super) ours: bool,
 }
 
@@ -67,8 +69,9 @@ impl ForgottenMembers {
     }
 }
 
-/// Records in `held` that an operator has removed the member or region `name` from the cluster, for all its runs up to the number
-/// `generation`. Returns `false` if that was known already, or if there is no room.
+/// Records in `held` that an operator has removed the member or region `name` from the cluster, for
+/// all its runs up to the number `generation`. Returns `false` if that was known already, or if
+/// there is no room.
 fn hold(
     held: &mut BTreeMap<Arc<str>, ForgottenEntry>,
     name: &Arc<str>,

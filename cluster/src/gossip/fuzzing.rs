@@ -26,14 +26,16 @@ impl<'a> FuzzMessage<'a> {
     }
 }
 
-/// Validates a gossip delta (changes of members' state), and returns its blocks without the invalid changes; `None` if it is malformed.
+/// Validates a gossip delta (changes of members' state), and returns its blocks without the invalid
+/// changes; `None` if it is malformed.
 pub fn validate_delta(blocks: &[u8]) -> Option<Vec<u8>> {
     delta::validate(blocks, |_| true)
         .ok()
         .map(|validated| validated.blocks)
 }
 
-/// Splits a gossip message into the bytes before its delta (the state changes) and the decompressed delta.
+/// Splits a gossip message into the bytes before its delta (the state changes) and the decompressed
+/// delta.
 pub fn split_delta(bytes: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let packed = packing::unpack(bytes, usize::MAX).ok()?;
     let (head, blocks) = bytes.split_at(bytes.len() - packed.delta.len());
@@ -72,7 +74,8 @@ impl FuzzValidator {
         ))
     }
 
-    /// Validates a peer's gossip message, and returns it as the gossip library would receive it; `None` if it is rejected.
+    /// Validates a peer's gossip message, and returns it as the gossip library would receive it;
+    /// `None` if it is rejected.
     pub fn validate(&mut self, bytes: &[u8], now: Instant) -> Option<Vec<u8>> {
         self.0
             .validate(bytes, now)
@@ -85,7 +88,8 @@ impl FuzzValidator {
     }
 }
 
-/// Whether chitchat, the gossip library, parses the message to its end, and this node's own parser accepts it, too.
+/// Whether chitchat, the gossip library, parses the message to its end, and this node's own parser
+/// accepts it, too.
 pub fn is_native(bytes: &[u8]) -> bool {
     let mut rest = bytes;
     ChitchatMessage::deserialize(&mut rest).is_ok()
@@ -128,7 +132,8 @@ impl FuzzPublishedState {
             + regional
     }
 
-    /// Whether a member's gossiped state is unchanged after it has been serialised and parsed again.
+    /// Whether a member's gossiped state is unchanged after it has been serialised and parsed
+    /// again.
     pub fn reads_itself(&self, address: SocketAddr) -> bool {
         let Some(info) = self.0.member_info(address) else {
             return true;
@@ -183,7 +188,8 @@ impl FuzzRecord {
     }
 }
 
-/// Encodes the operations of a gossip delta in which a member publishes these keys and values, as a seed for a fuzzer.
+/// Encodes the operations of a gossip delta in which a member publishes these keys and values, as a
+/// seed for a fuzzer.
 pub fn operations_of(
     name: &str,
     incarnation: u64,
@@ -212,7 +218,8 @@ pub fn operations_of(
     operations
 }
 
-/// Builds a gossip message with `delta` and a digest entry that names this member's incarnation in full.
+/// Builds a gossip message with `delta` and a digest entry that names this member's incarnation in
+/// full.
 pub fn message_of(
     ring: &str,
     name: &str,

@@ -1,9 +1,10 @@
 //! Limits how much gossip a node sends, whatever its peers request.
 //!
-//! Gossip requests (Syn messages) are always sent: they carry the heartbeats, and their cost is known. Replies are sent only while the
-//! bandwidth budget lasts. A node that gets no reply asks another peer in the next interval. A node that knows few members is always sent a
-//! few member names. When hundreds of nodes start with the same seed node, the seed therefore answers the first nodes, and those answer the
-//! rest.
+//! Gossip requests (Syn messages) are always sent: they carry the heartbeats, and their cost is
+//! known. Replies are sent only while the bandwidth budget lasts. A node that gets no reply asks
+//! another peer in the next interval. A node that knows few members is always sent a few member
+//! names. When hundreds of nodes start with the same seed node, the seed therefore answers the
+//! first nodes, and those answer the rest.
 
 use super::RingScope;
 use std::time::Instant;
@@ -13,7 +14,8 @@ const COMMON: BudgetRate = BudgetRate {
     rate: 18_000.0,
     burst: 50_000.0,
 };
-/// An additional byte budget for gossip between regions. Few members take part in it, and all nodes depend on what they learn there.
+/// An additional byte budget for gossip between regions. Few members take part in it, and all nodes
+/// depend on what they learn there.
 const WORLD: BudgetRate = BudgetRate {
     rate: 3_000.0,
     burst: 80_000.0,
@@ -23,7 +25,8 @@ const WORLD: BudgetRate = BudgetRate {
 struct BudgetRate {
     /// The sustained rate at which gossip may be sent, in bytes per second.
     rate: f64,
-    /// Bytes that may be sent at once after a quiet period. A message that exceeds the budget is still sent whole.
+    /// Bytes that may be sent at once after a quiet period. A message that exceeds the budget is
+    /// still sent whole.
     burst: f64,
 }
 
@@ -70,8 +73,8 @@ mod tests {
     use super::{super::packing::BYTES_MAX, *};
     use std::time::Duration;
 
-    /// The bytes sent in each tenth of a second, if each ring has `due` bytes that are always sent and `replies` bytes of
-    /// replies.
+    /// The bytes sent in each tenth of a second, if each ring has `due` bytes that are always sent
+    /// and `replies` bytes of replies.
     fn sent(due: usize, replies: usize) -> Vec<usize> {
         #[expect(clippy::disallowed_methods, reason = "any instant does")]
         let start = Instant::now();

@@ -1,15 +1,17 @@
-//! Compacts (packs) the outgoing messages of chitchat, the gossip library, and validates incoming messages before chitchat reads them.
+//! Compacts (packs) the outgoing messages of chitchat, the gossip library, and validates incoming
+//! messages before chitchat reads them.
 //!
-//! chitchat exchanges three messages: a Syn with a digest, a SynAck with a digest and the changes that the first digest
-//! lacks, and an Ack with the changes that the second one lacks. Packing removes from a digest what the other side
-//! knows, and validation restores it. Incoming messages were written by an authenticated member, which may still be
-//! faulty or malicious. They are rejected, or reduced to what cannot break chitchat, and they never change this node's
-//! own state.
+//! chitchat exchanges three messages: a Syn with a digest, a SynAck with a digest and the changes
+//! that the first digest lacks, and an Ack with the changes that the second one lacks. Packing
+//! removes from a digest what the other side knows, and validation restores it. Incoming messages
+//! were written by an authenticated member, which may still be faulty or malicious. They are
+//! rejected, or reduced to what cannot break chitchat, and they never change this node's own state.
 //!
-//! A malicious member can still spread false information about third members, because gossip passes on state. It can
-//! name members that do not exist (up to the bound of the roster). It can raise the heartbeat of a third member or
-//! overwrite its state, until that member notices it and starts a new incarnation. It can claim a newer incarnation of
-//! a member. What it publishes about itself is only limited in length.
+//! A malicious member can still spread false information about third members, because gossip passes
+//! on state. It can name members that do not exist (up to the bound of the roster). It can raise
+//! the heartbeat of a third member or overwrite its state, until that member notices it and starts
+//! a new incarnation. It can claim a newer incarnation of a member. What it publishes about itself
+//! is only limited in length.
 
 use super::{
     chitchat_format::{self, DigestEntry, IncarnationId, MessageKind},
@@ -23,24 +25,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For this time after a member's incarnation appears, gossip carries its full id instead of a hash, because other members may not know it.
+/// For this time after a member's incarnation appears, gossip carries its full id instead of a
+/// hash, because other members may not know it.
 const NEW_FOR: Duration = Duration::from_secs(2);
 
-/// About how many new members one gossip Syn names by their full ids. If more are new, as when all nodes start at once, the next Syn names
-/// others.
+/// About how many new members one gossip Syn names by their full ids. If more are new, as when all
+/// nodes start at once, the next Syn names others.
 const NAMED_MAX: usize = 16;
 
-/// The largest gossip group in which a node contacts all three peers that the gossip library chooses per interval. In a larger group it
-/// contacts fewer, so that the number of bytes that it sends per second does not grow.
+/// The largest gossip group in which a node contacts all three peers that the gossip library
+/// chooses per interval. In a larger group it contacts fewer, so that the number of bytes that it
+/// sends per second does not grow.
 const FULL_FAN_OUT: usize = 180;
 
-/// How many entries a received gossip digest may have for each member incarnation that this node knows.
+/// How many entries a received gossip digest may have for each member incarnation that this node
+/// knows.
 const ENTRIES_FACTOR: usize = 4;
 /// How many entries a received gossip digest may have beyond those that `ENTRIES_FACTOR` allows.
 const ENTRIES_SPARE: usize = 256;
 
-/// A value above any real state version or heartbeat in a gossip digest. chitchat, the gossip library, sends no changes of a member to a
-/// peer that claims to have this version.
+/// A value above any real state version or heartbeat in a gossip digest. chitchat, the gossip
+/// library, sends no changes of a member to a peer that claims to have this version.
 const NOTHING_NEWER: u64 = u64::MAX;
 
 pub(super) struct GossipValidator {
@@ -48,13 +53,17 @@ pub(super) struct GossipValidator {
     ring: String,
     ring_hash: u32,
     roster: Roster,
-    /// The highest heartbeat and state version that this node can have gossiped about itself. Higher ones from a peer are forged.
+    /// The highest heartbeat and state version that this node can have gossiped about itself.
+    /// Higher ones from a peer are forged.
     published_max: (u64, u64),
-    /// Whether a peer's gossip message has contained a newer state of this node than the node has published.
+    /// Whether a peer's gossip message has contained a newer state of this node than the node has
+    /// published.
     forged: bool,
-    /// Counts gossip messages, to choose which members a digest names by their full id instead of a hash.
+    /// Counts gossip messages, to choose which members a digest names by their full id instead of a
+    /// hash.
     message_count: usize,
-    /// The credit for sending gossip Syn messages, in thousandths of one. It limits their rate in a large ring.
+    /// The credit for sending gossip Syn messages, in thousandths of one. It limits their rate in a
+    /// large ring.
     earned_syn: usize,
     rejections: GossipRejections,
 }
@@ -62,11 +71,13 @@ pub(super) struct GossipValidator {
 /// Counts of incoming gossip that failed validation, by reason.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct GossipRejections {
-    /// Gossip messages that are malformed, belong to another gossip group, or come from an incompatible release.
+    /// Gossip messages that are malformed, belong to another gossip group, or come from an
+    /// incompatible release.
     pub unreadable: u64,
     /// Gossip messages that are too long or have too many digest entries.
     pub oversized: u64,
-    /// New incarnations (runs) of members that were ignored because the gossip digest had no room for them.
+    /// New incarnations (runs) of members that were ignored because the gossip digest had no room
+    /// for them.
     pub crowded_out: u64,
     /// How often gossip attributed state to this node that it has never published.
     pub forged: u64,
@@ -84,13 +95,14 @@ impl std::ops::AddAssign for GossipRejections {
     }
 }
 
-/// The part of a gossip request (Syn) that determines the reply: the heartbeat and state version of each member incarnation (run), by the
-/// hash of its id.
+/// The part of a gossip request (Syn) that determines the reply: the heartbeat and state version of
+/// each member incarnation (run), by the hash of its id.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(super) struct SynDigest(BTreeMap<u32, (u64, u64)>);
 
 impl SynDigest {
-    /// Whether the sender of this gossip digest knows so few members that it has hardly any other peer to gossip with.
+    /// Whether the sender of this gossip digest knows so few members that it has hardly any other
+    /// peer to gossip with.
     pub(super) fn is_of_newcomer(&self) -> bool {
         self.0.len() < NAMED_MAX
     }
@@ -100,7 +112,8 @@ impl SynDigest {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct ValidatedMessage {
     pub(super) native: Vec<u8>,
-    /// The sender's gossip digest, if the message is a Syn, the request that begins a gossip exchange.
+    /// The sender's gossip digest, if the message is a Syn, the request that begins a gossip
+    /// exchange.
     pub(super) heard: Option<SynDigest>,
 }
 
@@ -112,8 +125,9 @@ pub(super) enum GossipRecipient<'a> {
     Anyone,
     /// The gossip message is a reply to the peer that has sent a request (Syn) with this digest.
     Asker(&'a SynDigest),
-    /// A peer that knows few members and has sent a gossip request (Syn) with this digest, when the bandwidth budget does not allow a full
-    /// reply. It only gets a few names of members that it can ask.
+    /// A peer that knows few members and has sent a gossip request (Syn) with this digest, when the
+    /// bandwidth budget does not allow a full reply. It only gets a few names of members that it
+    /// can ask.
     Newcomer(&'a SynDigest),
 }
 
@@ -140,8 +154,8 @@ impl GossipValidator {
         self.rejections
     }
 
-    /// Notes a new version of this node's own gossip state, so that it is not taken for forged when a peer repeats it. A delta may publish
-    /// it before any digest does.
+    /// Notes a new version of this node's own gossip state, so that it is not taken for forged when
+    /// a peer repeats it. A delta may publish it before any digest does.
     pub(super) fn writes(&mut self, version: u64) {
         self.published_max.1 = self.published_max.1.max(version);
     }
@@ -150,8 +164,8 @@ impl GossipValidator {
         self.forged
     }
 
-    /// Converts a message of this node's gossip library, chitchat, into the compact format that peers exchange. Returns `None` if it is not
-    /// worth sending.
+    /// Converts a message of this node's gossip library, chitchat, into the compact format that
+    /// peers exchange. Returns `None` if it is not worth sending.
     pub(super) fn pack(
         &mut self,
         message: &[u8],
@@ -198,7 +212,8 @@ impl GossipValidator {
                 .wrapping_add(hash as usize)
                 .is_multiple_of(turns);
             let in_short = match (recipient, heard) {
-                // The recipient has at least this version, and concludes that from the missing entry.
+                // The recipient has at least this version, and concludes that from the missing
+                // entry.
                 (_, Some((heartbeat, version)))
                     if *heartbeat >= entry.heartbeat && entry.version >= *version =>
                 {
@@ -238,8 +253,8 @@ impl GossipValidator {
         Some(packed.bytes())
     }
 
-    /// Validates a peer's gossip message, and converts it from the compact format between peers to that of chitchat, the gossip library.
-    /// Returns `None` if it is rejected.
+    /// Validates a peer's gossip message, and converts it from the compact format between peers to
+    /// that of chitchat, the gossip library. Returns `None` if it is rejected.
     pub(super) fn validate(&mut self, bytes: &[u8], now: Instant) -> Option<ValidatedMessage> {
         let entries_max = ENTRIES_FACTOR * self.roster.len() + ENTRIES_SPARE;
         let packed = match packing::unpack(bytes, entries_max) {
@@ -318,9 +333,10 @@ impl GossipValidator {
         })
     }
 
-    /// Adds entries to a peer's gossip digest so that chitchat, the gossip library, sends it no unnecessary changes. They are added for
-    /// member incarnations that are excluded from gossip (muted), and in a SynAck for all that it does not list, because its sender omits
-    /// what is the same on both sides.
+    /// Adds entries to a peer's gossip digest so that chitchat, the gossip library, sends it no
+    /// unnecessary changes. They are added for member incarnations that are excluded from gossip
+    /// (muted), and in a SynAck for all that it does not list, because its sender omits what is the
+    /// same on both sides.
     fn fill(&self, kind: MessageKind, digest: &mut Vec<DigestEntry>) {
         let silent = |id: &IncarnationId| DigestEntry {
             id: id.clone(),

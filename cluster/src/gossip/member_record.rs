@@ -1,8 +1,11 @@
-//! The record of one cluster member's state that a region's representative relays by gossip, to other regions or into its own region.
+//! The record of one cluster member's state that a region's representative relays by gossip, to
+//! other regions or into its own region.
 //!
-//! Several representatives may relay different records of the same member. Receivers keep the newest data. A later incarnation (run) of the
-//! member wins over an earlier one. Within one incarnation, the member info with the higher version wins, and so does the liveness with the
-//! later heartbeat. No coordination is needed, and a representative with stale information does no harm.
+//! Several representatives may relay different records of the same member. Receivers keep the
+//! newest data. A later incarnation (run) of the member wins over an earlier one. Within one
+//! incarnation, the member info with the higher version wins, and so does the liveness with the
+//! later heartbeat. No coordination is needed, and a representative with stale information does no
+//! harm.
 
 use super::{
     chitchat_format::IncarnationId,
@@ -21,16 +24,18 @@ pub(super) struct MemberRecord {
     /// The last heartbeat number that was received from the member in its region's gossip group.
     pub(super) heartbeat: u64,
     pub(super) gone: bool,
-    /// What the member publishes about itself, without the health of services, which regions exchange as a summary.
+    /// What the member publishes about itself, without the health of services, which regions
+    /// exchange as a summary.
     pub(super) info: Arc<MemberInfo>,
 }
 
 impl MemberRecord {
-    /// Makes a provisional member record from what the member gossips about itself between regions. It is used until a representative of
-    /// its region relays a real record.
+    /// Makes a provisional member record from what the member gossips about itself between regions.
+    /// It is used until a representative of its region relays a real record.
     pub(super) fn from_published(id: &IncarnationId, status: &IncarnationStatus) -> Option<Self> {
         let info = status.published.member_info(id.address)?;
-        // The entry counts of the two rings are unrelated. Without it, any real record is newer than this one.
+        // The entry counts of the two rings are unrelated. Without it, any real record is newer
+        // than this one.
         let incarnation = id.incarnation >> ENTRY_COUNT_BITS << ENTRY_COUNT_BITS;
         Some(Self {
             incarnation,
@@ -44,7 +49,8 @@ impl MemberRecord {
         })
     }
 
-    /// Merges whatever is newer in another record of the same member. Returns whether anything was newer.
+    /// Merges whatever is newer in another record of the same member. Returns whether anything was
+    /// newer.
     pub(super) fn merge(&mut self, other: &Self) -> bool {
         match self.incarnation.cmp(&other.incarnation) {
             Ordering::Greater => false,
@@ -57,8 +63,8 @@ impl MemberRecord {
                 if knows_more {
                     (self.version, self.info) = (other.version, Arc::clone(&other.info));
                 }
-                // If two representatives received the same last heartbeat, the one that reports the member as gone has
-                // waited longer for the next.
+                // If two representatives received the same last heartbeat, the one that reports the
+                // member as gone has waited longer for the next.
                 let heard_more = (other.heartbeat, other.gone) > (self.heartbeat, self.gone);
                 if heard_more {
                     (self.heartbeat, self.gone) = (other.heartbeat, other.gone);
@@ -68,14 +74,16 @@ impl MemberRecord {
         }
     }
 
-    /// Whether merging `other` into this member record would change nothing but heartbeats and load.
+    /// Whether merging `other` into this member record would change nothing but heartbeats and
+    /// load.
     pub(super) fn covers(&self, other: &Self) -> bool {
         let mut merged = self.clone();
         merged.merge(other);
         merged.is_equivalent_to(self)
     }
 
-    /// Whether two member records are equal apart from heartbeats and load, which change all the time and are not worth a message.
+    /// Whether two member records are equal apart from heartbeats and load, which change all the
+    /// time and are not worth a message.
     pub(super) fn is_equivalent_to(&self, other: &Self) -> bool {
         let (one, two) = (&self.info, &other.info);
         self.incarnation == other.incarnation
@@ -113,8 +121,8 @@ impl MemberRecord {
         )
     }
 
-    /// Parses the gossip value in which a region's representative relays the state of one member. Returns `None` if the string is not
-    /// valid.
+    /// Parses the gossip value in which a region's representative relays the state of one member.
+    /// Returns `None` if the string is not valid.
     pub(super) fn read(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         let mut word = || words.next();

@@ -1,4 +1,5 @@
-//! The compact wire format of gossip messages between peers. It omits from the chitchat library's digest what both sides already know.
+//! The compact wire format of gossip messages between peers. It omits from the chitchat library's
+//! digest what both sides already know.
 //!
 //! ```text
 //! u8 format   u8 kind   u32 hash of the ring's name
@@ -7,10 +8,11 @@
 //! the rest: the blocks of the delta, as chitchat wrote them
 //! ```
 //!
-//! Most entries are about incarnations that the other side knows. Four bytes identify them, and four more are enough
-//! for a heartbeat counter after weeks. In chitchat's own encoding an entry has about 65 bytes, and compression saves
-//! less than this format does. A receiver ignores short entries that it cannot resolve. It gets the full entries with
-//! the reply to its own next digest, because the reply names everything that the digest lacks in full.
+//! Most entries are about incarnations that the other side knows. Four bytes identify them, and
+//! four more are enough for a heartbeat counter after weeks. In chitchat's own encoding an entry
+//! has about 65 bytes, and compression saves less than this format does. A receiver ignores short
+//! entries that it cannot resolve. It gets the full entries with the reply to its own next digest,
+//! because the reply names everything that the digest lacks in full.
 
 use super::chitchat_format::{ByteReader, DigestEntry, IncarnationId, MessageKind, put_ip};
 use crate::{member::is_name, stable_hash::stable_hash};
@@ -19,12 +21,13 @@ use std::net::{IpAddr, SocketAddr};
 
 const FORMAT: u8 = 1;
 
-/// The maximum length in bytes of a gossip message between peers. chitchat, the gossip library, keeps its messages within a datagram, and
-/// converting them to this format hardly ever makes them longer. A peer link could carry four times as much, but reading it would cost
-/// time.
+/// The maximum length in bytes of a gossip message between peers. chitchat, the gossip library,
+/// keeps its messages within a datagram, and converting them to this format hardly ever makes them
+/// longer. A peer link could carry four times as much, but reading it would cost time.
 pub(super) const BYTES_MAX: usize = 64 << 10;
 
-/// The fewest bytes of a gossip digest entry with a member's full id, to check an entry count before memory is allocated.
+/// The fewest bytes of a gossip digest entry with a member's full id, to check an entry count
+/// before memory is allocated.
 const FULL_MIN: usize = 1 + 1 + 1 + 4 + 1 + 2 + 3;
 /// The fewest bytes of a gossip digest entry with only the hash of a member's id.
 const SHORT_MIN: usize = 4 + 3;
@@ -46,12 +49,14 @@ pub(super) fn short_id(id: &IncarnationId) -> u32 {
     }
 }
 
-/// Returns the hash of a gossip group's name, which each of its messages carries. Messages of other groups are rejected.
+/// Returns the hash of a gossip group's name, which each of its messages carries. Messages of other
+/// groups are rejected.
 pub(super) fn ring_hash(ring: &str) -> u32 {
     stable_hash(&[ring.as_bytes()]) as u32
 }
 
-/// A gossip digest entry that names a member's incarnation only by a hash, because the receiver probably knows it.
+/// A gossip digest entry that names a member's incarnation only by a hash, because the receiver
+/// probably knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ShortDigestEntry {
     pub(super) hash: u32,
@@ -75,7 +80,8 @@ pub(super) enum UnpackError {
     /// The gossip message is longer than [`BYTES_MAX`].
     Length,
     Format,
-    /// The gossip digest declares more entries than are allowed, or than fit into the remaining bytes.
+    /// The gossip digest declares more entries than are allowed, or than fit into the remaining
+    /// bytes.
     Count,
     Entry,
 }

@@ -1,8 +1,9 @@
-//! The keys and values that a member publishes in a gossip group (ring). Only this module parses and formats them.
+//! The keys and values that a member publishes in a gossip group (ring). Only this module parses
+//! and formats them.
 //!
-//! Each key is parsed by itself, and only when it has changed. A key that cannot be parsed is ignored and counted, and
-//! the others are still used: a newer release may publish more than this one understands. Each list has a maximum
-//! length.
+//! Each key is parsed by itself, and only when it has changed. A key that cannot be parsed is
+//! ignored and counted, and the others are still used: a newer release may publish more than this
+//! one understands. Each list has a maximum length.
 //!
 //! | key | ring | content |
 //! |---|---|---|
@@ -34,10 +35,12 @@ use std::{
 };
 use strum::VariantArray;
 
-/// The maximum length of the build identifier and of the configuration hash that a member publishes by gossip.
+/// The maximum length of the build identifier and of the configuration hash that a member publishes
+/// by gossip.
 const TOKEN_MAX: usize = 64;
 
-/// The smallest `forget_after` that a member may publish: how long others keep it in their member lists after it stops responding.
+/// The smallest `forget_after` that a member may publish: how long others keep it in their member
+/// lists after it stops responding.
 const FORGET_AFTER_MIN: Duration = Duration::from_secs(60);
 
 const SERVICES_MAX: usize = 512;
@@ -45,10 +48,12 @@ const RECORDS_MAX: usize = 2_048;
 const REGIONS_MAX: usize = 64;
 const SPEAKERS_MAX: usize = 8;
 
-/// The maximum number of members, and separately of regions, that a node records as removed from the cluster by an operator.
+/// The maximum number of members, and separately of regions, that a node records as removed from
+/// the cluster by an operator.
 pub(super) const FORGOTTEN_MAX: usize = 256;
 
-/// The parsed keys and values that one incarnation (run) of a cluster member has published in one gossip group.
+/// The parsed keys and values that one incarnation (run) of a cluster member has published in one
+/// gossip group.
 #[derive(Default, PartialEq, Debug)]
 pub(super) struct PublishedState {
     pub(super) static_info: Option<StaticInfo>,
@@ -80,8 +85,8 @@ pub(super) struct StaticInfo {
     pub(super) build: Arc<str>,
 }
 
-/// What a representative (a member that gossips with other regions) tells its own region about another one: that region's representatives,
-/// and the regions that it hears from.
+/// What a representative (a member that gossips with other regions) tells its own region about
+/// another one: that region's representatives, and the regions that it hears from.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) struct RegionNote {
     pub(super) representatives: BTreeSet<Arc<str>>,
@@ -89,7 +94,8 @@ pub(super) struct RegionNote {
 }
 
 impl PublishedState {
-    /// Parses and stores the value of one of the member's gossip keys, or deletes the key if `value` is `None`.
+    /// Parses and stores the value of one of the member's gossip keys, or deletes the key if
+    /// `value` is `None`.
     pub(super) fn update(&mut self, key: &str, value: Option<&str>) {
         let read = match key.split_once('/') {
             None => self.take_plain(key, value),
@@ -121,7 +127,8 @@ impl PublishedState {
                     .map_or_else(|| Some(BTreeSet::new()), |value| names(value, REGIONS_MAX))?
             }
             ("e", value) => self.ended = value == Some("1"),
-            // Unknown keys come from a newer release. A deleted state or configuration keeps its last value.
+            // Unknown keys come from a newer release. A deleted state or configuration keeps its
+            // last value.
             _ => {}
         }
         Some(())
@@ -184,8 +191,8 @@ impl PublishedState {
         }
     }
 
-    /// Builds a member's info from its gossip keys. Returns `None` until it has published at least its static info (the key `f`) and its
-    /// state (the key `s`).
+    /// Builds a member's info from its gossip keys. Returns `None` until it has published at least
+    /// its static info (the key `f`) and its state (the key `s`).
     pub(super) fn member_info(&self, address: SocketAddr) -> Option<MemberInfo> {
         let StaticInfo {
             region,
@@ -214,8 +221,9 @@ impl PublishedState {
     }
 }
 
-/// Parses a member's `forget_after`: the seconds for which others keep listing it after it stops responding. Returns `None` for a time too
-/// short for them to be sure that it is gone, or longer than other members are remembered.
+/// Parses a member's `forget_after`: the seconds for which others keep listing it after it stops
+/// responding. Returns `None` for a time too short for them to be sure that it is gone, or longer
+/// than other members are remembered.
 fn forget_after(seconds: &str) -> Option<Duration> {
     number(seconds)
         .map(Duration::from_secs)
@@ -360,8 +368,8 @@ pub(super) fn state(text: &str) -> Option<MemberState> {
         .find(|state| text == &state.name()[..1])
 }
 
-/// Sanitises a string for use as a gossip value: `-` if it is empty, truncated if it is too long, with `_` for characters that are not
-/// allowed.
+/// Sanitises a string for use as a gossip value: `-` if it is empty, truncated if it is too long,
+/// with `_` for characters that are not allowed.
 pub(super) fn to_token(text: &str) -> String {
     if text.is_empty() {
         return "-".to_owned();

@@ -1,8 +1,10 @@
-//! Decides which membership records this node gossips as a representative of its region, so that normally only one node publishes each.
+//! Decides which membership records this node gossips as a representative of its region, so that
+//! normally only one node publishes each.
 //!
-//! The representatives of a region are ranked. The first publishes at once. Each of the others waits one second longer
-//! than the one before it, and then publishes only what no live representative has published. When a representative
-//! dies, the next one publishes what only the dead one had published.
+//! The representatives of a region are ranked. The first publishes at once. Each of the others
+//! waits one second longer than the one before it, and then publishes only what no live
+//! representative has published. When a representative dies, the next one publishes what only the
+//! dead one had published.
 
 use super::member_record::MemberRecord;
 use std::{
@@ -11,8 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How much longer each of a region's representatives waits than the one before it to publish a member record: long enough for gossip to
-/// travel between them.
+/// How much longer each of a region's representatives waits than the one before it to publish a
+/// member record: long enough for gossip to travel between them.
 const TURN: Duration = Duration::from_secs(1);
 
 pub(super) type MemberRecords = BTreeMap<Arc<str>, MemberRecord>;
@@ -20,13 +22,15 @@ pub(super) type MemberRecords = BTreeMap<Arc<str>, MemberRecord>;
 #[derive(Default)]
 pub(super) struct RecordRelay {
     written: BTreeMap<Arc<str>, MemberRecord>,
-    /// The members whose state no representative of this region has relayed by gossip yet, each with the time since when.
+    /// The members whose state no representative of this region has relayed by gossip yet, each
+    /// with the time since when.
     unpublished: BTreeMap<Arc<str>, Instant>,
 }
 
 impl RecordRelay {
-    /// Decides which membership records this node publishes by gossip as a representative of its region. `known` are all records that it
-    /// has, and `others` those that other live representatives publish. `beyond` are those of representatives behind a network partition:
+    /// Decides which membership records this node publishes by gossip as a representative of its
+    /// region. `known` are all records that it has, and `others` those that other live
+    /// representatives publish. `beyond` are those of representatives behind a network partition:
     /// this node corrects them if they are outdated, but does not count on them to inform anyone.
     pub(super) fn step(
         &mut self,
@@ -40,8 +44,8 @@ impl RecordRelay {
         self.unpublished.retain(|name, _| known.contains_key(name));
         let delay = TURN * u32::try_from(rank).unwrap_or(u32::MAX);
         for (name, record) in known {
-            // A record that this node has published and that is no longer true is corrected at once, whatever the
-            // node's rank.
+            // A record that this node has published and that is no longer true is corrected at
+            // once, whatever the node's rank.
             if self
                 .written
                 .get(name)
@@ -75,8 +79,8 @@ impl RecordRelay {
         self.written.iter()
     }
 
-    /// Whether there are membership records that this node will publish by gossip unless a higher-ranked representative of its region does
-    /// so first.
+    /// Whether there are membership records that this node will publish by gossip unless a
+    /// higher-ranked representative of its region does so first.
     pub(super) fn waits(&self) -> bool {
         !self.unpublished.is_empty()
     }

@@ -1,7 +1,8 @@
-//! Runs one gossip group (ring): the task of the chitchat library, and the virtual socket that connects it to peer links.
+//! Runs one gossip group (ring): the task of the chitchat library, and the virtual socket that
+//! connects it to peer links.
 //!
-//! A blocked socket would stall chitchat, so messages that cannot be sent at once are dropped. So are incoming messages that arrive too
-//! fast.
+//! A blocked socket would stall chitchat, so messages that cannot be sent at once are dropped. So
+//! are incoming messages that arrive too fast.
 
 use super::{
     GossipDestination, GossipTraffic, GossipTransport, RingScope,
@@ -30,39 +31,43 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// A placeholder seed address for chitchat, the gossip library. Messages sent to it go to any connected peer. No member has this address.
+/// A placeholder seed address for chitchat, the gossip library. Messages sent to it go to any
+/// connected peer. No member has this address.
 const ANYONE: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 1);
 
-/// The maximum number of received gossip messages that wait to be read. A node receives about six for each gossip exchange that it starts.
+/// The maximum number of received gossip messages that wait to be read. A node receives about six
+/// for each gossip exchange that it starts.
 const INBOX_MAX: usize = 256;
 
 /// A member is considered dead after a silence of this many mean heartbeat intervals.
 const PHI: f64 = 8.0;
 
-/// The number of heartbeat intervals over which the failure detector computes their mean: few enough to adapt to a new pace within some
-/// minutes.
+/// The number of heartbeat intervals over which the failure detector computes their mean: few
+/// enough to adapt to a new pace within some minutes.
 const SAMPLES: usize = 200;
 
-/// The longest heartbeat interval that the failure detector includes in its mean. Longer ones are interruptions, and would delay the
-/// detection of the next one.
+/// The longest heartbeat interval that the failure detector includes in its mean. Longer ones are
+/// interruptions, and would delay the detection of the next one.
 const PAUSE_MAX: Duration = HEARD_FOR;
 
-/// How long the gossip library keeps a dead member. It mentions the member to peers for the first half of this time. Members that have left
-/// on purpose are excluded from gossip much earlier.
+/// How long the gossip library keeps a dead member. It mentions the member to peers for the first
+/// half of this time. Members that have left on purpose are excluded from gossip much earlier.
 const DEAD_FOR: Duration = Duration::from_secs(5 * 60);
 
 /// How long the tombstone of a deleted gossip key is kept and sent to peers.
 const TOMBSTONE_FOR: Duration = Duration::from_secs(15 * 60);
 
-/// A gossip Ack of up to this many bytes is sent regardless of the bandwidth budget, so that a node's announcement of leaving is not
-/// delayed.
+/// A gossip Ack of up to this many bytes is sent regardless of the bandwidth budget, so that a
+/// node's announcement of leaving is not delayed.
 const NEWS_MAX: usize = 1_024;
 
-/// The number of peers that are contacted at once when this node's gossiped state has an urgent change.
+/// The number of peers that are contacted at once when this node's gossiped state has an urgent
+/// change.
 const HURRY: usize = 3;
 
-/// What a gossip group (ring) uses from the rest of the node: clock, transport, counters and bandwidth budget.
+/// What a gossip group (ring) uses from the rest of the node: clock, transport, counters and
+/// bandwidth budget.
 pub(super) struct RingContext {
     pub(super) world: Arc<dyn World>,
     pub(super) transport: Arc<dyn GossipTransport>,
@@ -71,13 +76,15 @@ pub(super) struct RingContext {
     pub(super) budget: Arc<Mutex<GossipBudget>>,
 }
 
-/// Passes the messages of one gossip group (ring) between the gossip library and the connections to peers.
+/// Passes the messages of one gossip group (ring) between the gossip library and the connections to
+/// peers.
 pub(super) struct RingChannel {
     ring: RingScope,
     validator: Mutex<GossipValidator>,
     inbox: mpsc::Sender<(SocketAddr, Bytes)>,
-    /// The addresses of this region's other members that should be in the cross-region gossip group. A gossip message without a specific
-    /// recipient may go to one of them, because the transport itself only chooses peers of other regions.
+    /// The addresses of this region's other members that should be in the cross-region gossip
+    /// group. A gossip message without a specific recipient may go to one of them, because the
+    /// transport itself only chooses peers of other regions.
     neighbours: Mutex<Vec<SocketAddr>>,
     context: RingContext,
 }
@@ -146,8 +153,8 @@ impl RingChannel {
         self.context.transport.send(to, self.ring, bytes.into());
     }
 
-    /// Chooses the destination of a gossip message that may go to any peer. About every second one goes to another representative of this
-    /// region, if there are any.
+    /// Chooses the destination of a gossip message that may go to any peer. About every second one
+    /// goes to another representative of this region, if there are any.
     fn anyone(&self) -> GossipDestination {
         let neighbours = lock(&self.neighbours);
         let chance = self.context.world.random_u64() as usize;
@@ -167,7 +174,8 @@ impl RingChannel {
     }
 }
 
-/// A gossip group (ring) that this node has joined. Dropping it leaves the ring without an announcement.
+/// A gossip group (ring) that this node has joined. Dropping it leaves the ring without an
+/// announcement.
 pub(super) struct OpenRing {
     handle: ChitchatHandle,
     channel: Arc<RingChannel>,
@@ -240,8 +248,8 @@ impl OpenRing {
         *lock(&self.channel.neighbours) = neighbours;
     }
 
-    /// Starts a gossip exchange with one of these members. The gossip library itself rarely tries them if it knows many dead members, and
-    /// those that have left count as dead for minutes.
+    /// Starts a gossip exchange with one of these members. The gossip library itself rarely tries
+    /// them if it knows many dead members, and those that have left count as dead for minutes.
     pub(super) fn contact_one_of(&self, missing_neighbours: &[SocketAddr]) {
         let first =
             self.channel.context.world.random_u64() as usize % missing_neighbours.len().max(1);
@@ -256,8 +264,8 @@ impl OpenRing {
         (&mut self.ended).await
     }
 
-    /// Copies the members' current state in this gossip group from chitchat, the gossip library, into the member table that `table`
-    /// selects.
+    /// Copies the members' current state in this gossip group from chitchat, the gossip library,
+    /// into the member table that `table` selects.
     pub(super) async fn look(
         &self,
         view_builder: &Mutex<ViewBuilder>,
@@ -282,7 +290,8 @@ impl OpenRing {
         table.finish_update();
     }
 
-    /// Changes the keys and values that this node publishes by gossip. With `hurry`, some peers are told at once.
+    /// Changes the keys and values that this node publishes by gossip. With `hurry`, some peers are
+    /// told at once.
     pub(super) async fn write(&self, writes: &[GossipKeyChange], hurry: bool) {
         if writes.is_empty() && !hurry {
             return;
@@ -345,7 +354,8 @@ fn keys(node: &NodeState) -> impl Iterator<Item = (&str, Option<&str>, u64)> {
         })
 }
 
-/// Gives chitchat, the gossip library, the one virtual socket through which a gossip group reaches its peers.
+/// Gives chitchat, the gossip library, the one virtual socket through which a gossip group reaches
+/// its peers.
 struct ChitchatTransport {
     channel: Arc<RingChannel>,
     messages: Mutex<Option<mpsc::Receiver<(SocketAddr, Bytes)>>>,
@@ -367,8 +377,8 @@ impl Transport for ChitchatTransport {
 struct ChitchatSocket {
     channel: Arc<RingChannel>,
     messages: mpsc::Receiver<(SocketAddr, Bytes)>,
-    /// The sender and digest of the last gossip request (Syn) that was passed to the chitchat library, which replies before it reads the
-    /// next message.
+    /// The sender and digest of the last gossip request (Syn) that was passed to the chitchat
+    /// library, which replies before it reads the next message.
     asker: Option<(SocketAddr, SynDigest)>,
 }
 

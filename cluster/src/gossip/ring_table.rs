@@ -1,8 +1,8 @@
-//! The member table of one gossip group (ring). It has every incarnation (run) of a member that the chitchat library knows, with its
-//! published keys and the time of its last heartbeat.
+//! The member table of one gossip group (ring). It has every incarnation (run) of a member that the
+//! chitchat library knows, with its published keys and the time of its last heartbeat.
 //!
-//! A member whose heartbeats stop is marked as gone in the `ClusterView` (`view_builder.rs`). Other members then take over the limit keys
-//! that it coordinated.
+//! A member whose heartbeats stop is marked as gone in the `ClusterView` (`view_builder.rs`). Other
+//! members then take over the limit keys that it coordinated.
 
 use super::{chitchat_format::IncarnationId, published_state::PublishedState};
 use crate::member::{MemberInfo, MemberState};
@@ -13,17 +13,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A member whose heartbeat arrived this recently is alive, whatever chitchat concludes. In a small ring heartbeats are
-/// so frequent that chitchat declares a member dead after one second of silence.
+/// A member whose heartbeat arrived this recently is alive, whatever chitchat concludes. In a small
+/// ring heartbeats are so frequent that chitchat declares a member dead after one second of
+/// silence.
 pub(super) const HEARD_FOR: Duration = Duration::from_secs(3);
 
-/// The last heartbeats of a member that has died may reach this node through others up to this much later.
+/// The last heartbeats of a member that has died may reach this node through others up to this much
+/// later.
 const LATE_FOR: Duration = Duration::from_secs(2);
 
-/// If more time than this passes between two updates of the gossip member table, this node itself is assumed to have been suspended.
+/// If more time than this passes between two updates of the gossip member table, this node itself
+/// is assumed to have been suspended.
 const STALLED: Duration = Duration::from_secs(1);
 
-/// The most gossip keys that one incarnation (run) of a member may publish. Gossip about one with more is neither accepted nor passed on.
+/// The most gossip keys that one incarnation (run) of a member may publish. Gossip about one with
+/// more is neither accepted nor passed on.
 const KEYS_MAX: usize = 4_096;
 
 #[derive(Default)]
@@ -39,21 +43,25 @@ pub(super) struct IncarnationStatus {
     pub(super) heartbeat: u64,
     /// When the member's heartbeat counter was last seen to increase in gossip.
     pub(super) heard_at: Instant,
-    /// Since when the member's heartbeat counter has kept increasing, without a pause longer than `HEARD_FOR`.
+    /// Since when the member's heartbeat counter has kept increasing, without a pause longer than
+    /// `HEARD_FOR`.
     steady_since: Instant,
     pub(super) version: u64,
-    /// The version of the member's state up to which the tombstones of deleted gossip keys have been removed. If this value changes,
-    /// deletions may have been missed.
+    /// The version of the member's state up to which the tombstones of deleted gossip keys have
+    /// been removed. If this value changes, deletions may have been missed.
     collected: u64,
     pub(super) published: PublishedState,
-    /// What the member publishes about itself; `None` until it has published all required gossip keys.
+    /// What the member publishes about itself; `None` until it has published all required gossip
+    /// keys.
     pub(super) info: Option<Arc<MemberInfo>>,
     pub(super) first: Instant,
-    /// Whether this incarnation (run) of the member was ever seen alive, and not only named in the gossip of others.
+    /// Whether this incarnation (run) of the member was ever seen alive, and not only named in the
+    /// gossip of others.
     pub(super) was_live: bool,
     /// Since when gossip has not shown this incarnation (run) of the member as alive.
     pub(super) quiet_since: Option<Instant>,
-    /// Since when this incarnation (run) of the member has announced that it leaves the cluster or this gossip group.
+    /// Since when this incarnation (run) of the member has announced that it leaves the cluster or
+    /// this gossip group.
     pub(super) over_since: Option<Instant>,
     /// Whether the incarnation has published more keys than any correct member does.
     pub(super) has_too_many_keys: bool,
@@ -69,7 +77,8 @@ pub(super) struct ChitchatStatus {
 }
 
 impl RingTable {
-    /// Begins an update of the table of members from gossip. Time in which this node was suspended does not count as silence of others.
+    /// Begins an update of the table of members from gossip. Time in which this node was suspended
+    /// does not count as silence of others.
     pub(super) fn begin_update(&mut self, now: Instant) {
         let since = self
             .updated_at
@@ -84,8 +93,8 @@ impl RingTable {
         }
     }
 
-    /// Updates the gossiped state of one incarnation (run) of a member. `keys` are all its gossip keys with their versions; deleted ones
-    /// have no value.
+    /// Updates the gossiped state of one incarnation (run) of a member. `keys` are all its gossip
+    /// keys with their versions; deleted ones have no value.
     pub(super) fn update<'a>(
         &mut self,
         id: IncarnationId,
@@ -169,7 +178,8 @@ impl RingTable {
         };
     }
 
-    /// Ends an update of the gossip member table, and removes the entries that the update did not include.
+    /// Ends an update of the gossip member table, and removes the entries that the update did not
+    /// include.
     pub(super) fn finish_update(&mut self) {
         let (before, round) = (self.incarnations.len(), self.round);
         self.incarnations.retain(|_, status| status.round == round);
@@ -177,7 +187,8 @@ impl RingTable {
         self.round += 1;
     }
 
-    /// Whether anything in this table of members' gossiped state, except heartbeats, has changed since the last call.
+    /// Whether anything in this table of members' gossiped state, except heartbeats, has changed
+    /// since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
@@ -213,8 +224,8 @@ impl RingTable {
         self.incarnations.range(least..=most)
     }
 
-    /// Whether a newer incarnation (a later run) of the same member is known, and has gossiped its static info, such as its region and
-    /// zone.
+    /// Whether a newer incarnation (a later run) of the same member is known, and has gossiped its
+    /// static info, such as its region and zone.
     pub(super) fn is_superseded(&self, id: &IncarnationId) -> bool {
         let newer = self
             .incarnations
@@ -232,8 +243,9 @@ impl IncarnationStatus {
         self.live && self.over_since.is_none()
     }
 
-    /// Whether a member's heartbeats continued in this gossip group after they ended in the other group, where its status is `other`. The
-    /// last heartbeats of a dead member may arrive late through other members, but all within a moment, so they do not count.
+    /// Whether a member's heartbeats continued in this gossip group after they ended in the other
+    /// group, where its status is `other`. The last heartbeats of a dead member may arrive late
+    /// through other members, but all within a moment, so they do not count.
     pub(super) fn outlives(&self, other: &Self) -> bool {
         self.heard_at >= other.heard_at + HEARD_FOR && self.heard_at >= self.steady_since + LATE_FOR
     }

@@ -1,8 +1,10 @@
-//! Tracks and limits the incarnations (runs of cluster members) that the digest of a gossip group lists.
+//! Tracks and limits the incarnations (runs of cluster members) that the digest of a gossip group
+//! lists.
 //!
-//! chitchat, the gossip library, keeps every incarnation that any peer names until it has been dead for minutes, and fails when its digest
-//! does not fit into a datagram. The roster therefore limits which incarnations are accepted. It also mutes those about which there is
-//! nothing more to say: they are neither named to other members nor accepted from them.
+//! chitchat, the gossip library, keeps every incarnation that any peer names until it has been dead
+//! for minutes, and fails when its digest does not fit into a datagram. The roster therefore limits
+//! which incarnations are accepted. It also mutes those about which there is nothing more to say:
+//! they are neither named to other members nor accepted from them.
 
 use super::{
     chitchat_format::{self, IncarnationId},
@@ -15,18 +17,20 @@ use std::{
     time::Instant,
 };
 
-/// The maximum length of a gossip digest in bytes. chitchat, the gossip library, fills the rest of a datagram's 65,507 bytes with its
-/// reply, and panics if fewer than a hundred are left.
+/// The maximum length of a gossip digest in bytes. chitchat, the gossip library, fills the rest of
+/// a datagram's 65,507 bytes with its reply, and panics if fewer than a hundred are left.
 const DIGEST_MAX: usize = 56_000;
 
 pub(super) struct Roster {
     me: IncarnationId,
     known: BTreeMap<u32, RosterEntry>,
-    /// Member incarnations whose short gossip identifier, a hash, is already taken by one in `known`. They are always named in full. By
-    /// chance this happens in one of a million clusters; an attacker can cause it at will.
+    /// Member incarnations whose short gossip identifier, a hash, is already taken by one in
+    /// `known`. They are always named in full. By chance this happens in one of a million clusters;
+    /// an attacker can cause it at will.
     twins: BTreeMap<u32, BTreeSet<IncarnationId>>,
     muted: BTreeSet<IncarnationId>,
-    /// The highest incarnation number of each cluster member, which identifies its latest run, with that run's address.
+    /// The highest incarnation number of each cluster member, which identifies its latest run, with
+    /// that run's address.
     newest: BTreeMap<Arc<str>, (u64, SocketAddr)>,
     /// The length in bytes of a gossip digest that lists all known member incarnations.
     length: usize,
@@ -43,7 +47,8 @@ pub(super) struct RosterEntry {
 pub(super) enum RosterAdmission {
     Added,
     Known,
-    /// The member incarnation is muted: gossip about it is neither sent to other members nor accepted from them.
+    /// The member incarnation is muted: gossip about it is neither sent to other members nor
+    /// accepted from them.
     Muted,
     /// A newer incarnation (a later run) of the same cluster member is known.
     Outdated,
@@ -72,7 +77,8 @@ impl Roster {
         self.known.len() + self.twins.values().map(BTreeSet::len).sum::<usize>()
     }
 
-    /// Updates the known member incarnations from a gossip digest written by this node's own gossip library, chitchat.
+    /// Updates the known member incarnations from a gossip digest written by this node's own gossip
+    /// library, chitchat.
     pub(super) fn observe(&mut self, digest: &[chitchat_format::DigestEntry], now: Instant) {
         for entry in digest {
             let hash = short_id(&entry.id);
@@ -125,7 +131,8 @@ impl Roster {
         (self.newest, self.length) = (newest, length);
     }
 
-    /// Adds a member incarnation whose full identifier a peer has sent by gossip, unless it is muted or outdated, or there is no room.
+    /// Adds a member incarnation whose full identifier a peer has sent by gossip, unless it is
+    /// muted or outdated, or there is no room.
     pub(super) fn admit(&mut self, id: &IncarnationId, now: Instant) -> RosterAdmission {
         if self.muted.contains(id) {
             return RosterAdmission::Muted;
@@ -166,7 +173,8 @@ impl Roster {
             || contains(&self.twins, hash, id)
     }
 
-    /// Returns the member incarnation whose gossip identifier has this hash, unless two have the same hash.
+    /// Returns the member incarnation whose gossip identifier has this hash, unless two have the
+    /// same hash.
     pub(super) fn resolve(&self, hash: u32) -> Option<&RosterEntry> {
         if self.twins.contains_key(&hash) {
             None
@@ -175,8 +183,8 @@ impl Roster {
         }
     }
 
-    /// Counts the known member incarnations (runs) for which `is_new` holds. Those whose id hash collides with that of an earlier one are
-    /// left out.
+    /// Counts the known member incarnations (runs) for which `is_new` holds. Those whose id hash
+    /// collides with that of an earlier one are left out.
     pub(super) fn newcomers(&self, is_new: impl Fn(&RosterEntry) -> bool) -> usize {
         self.known.values().filter(|known| is_new(known)).count()
     }
@@ -188,7 +196,8 @@ impl Roster {
             .chain(self.twins.values().flatten())
     }
 
-    /// Whether the address is worth gossiping with: some member incarnation there is not muted (excluded from gossip).
+    /// Whether the address is worth gossiping with: some member incarnation there is not muted
+    /// (excluded from gossip).
     pub(super) fn is_worthwhile(&self, address: SocketAddr) -> bool {
         self.muted.is_empty()
             || self

@@ -353,7 +353,8 @@ async fn a_whole_region_can_be_forgotten() {
     until(&[&eu1, &eu2, &eu3], "eu1+ eu2+ eu3+", 5).await;
 }
 
-/// Makes each of these nodes publish a `forget_after` of one minute: peers remove it that long after it stops responding.
+/// Makes each of these nodes publish a `forget_after` of one minute: peers remove it that long
+/// after it stops responding.
 async fn forget_after_a_minute(nodes: &[Node]) {
     for node in nodes {
         let info = node.gossip.view().members[&node.sender.node]
@@ -482,8 +483,8 @@ async fn a_node_whose_clock_was_set_back_learns_its_last_generation() {
 async fn a_node_recovers_from_forged_claims_with_a_new_incarnation() {
     let plane = Arc::default();
     let [eu1, mut eu2, eu3, us1, us2] = five(&plane).await;
-    // A member claims a later heartbeat of eu2 than there ever was. Other members would ignore the true heartbeats from
-    // now on.
+    // A member claims a later heartbeat of eu2 than there ever was. Other members would ignore the
+    // true heartbeats from now on.
     let id = IncarnationId {
         name: "eu2".into(),
         incarnation: 1 << ENTRY_COUNT_BITS,

@@ -1,12 +1,14 @@
-//! Builds this node's view of the cluster from two gossip groups, and decides what the node publishes in each. The region ring has the
-//! members of one region, and the world ring the representatives of all regions.
+//! Builds this node's view of the cluster from two gossip groups, and decides what the node
+//! publishes in each. The region ring has the members of one region, and the world ring the
+//! representatives of all regions.
 //!
-//! For its own region, a node relies on the region ring. For other regions it relies on their representatives: directly
-//! if it is a representative itself and in the world ring, otherwise through the representatives of its own region. A
-//! region without a reachable representative is unreachable, and all its members count as gone.
+//! For its own region, a node relies on the region ring. For other regions it relies on their
+//! representatives: directly if it is a representative itself and in the world ring, otherwise
+//! through the representatives of its own region. A region without a reachable representative is
+//! unreachable, and all its members count as gone.
 //!
-//! This file has the builder's state, the sequence of one update, and the resulting view. The submodules decide which members are in the
-//! view, and whether this node joins the world ring.
+//! This file has the builder's state, the sequence of one update, and the resulting view. The
+//! submodules decide which members are in the view, and whether this node joins the world ring.
 
 use super::{
     chitchat_format::IncarnationId,
@@ -51,16 +53,19 @@ use representative_role::RepresentativeRole;
 pub(super) use state_publisher::GossipKeyChange;
 use state_publisher::StatePublisher;
 
-/// The number of low bits in an incarnation number that count how many times this process has joined a gossip group.
+/// The number of low bits in an incarnation number that count how many times this process has
+/// joined a gossip group.
 pub(super) const ENTRY_COUNT_BITS: u32 = 20;
 
 /// For how long a member that has left stays in the view.
 const LEFT_FOR: Duration = Duration::from_secs(20);
 
-/// The maximum number of this region's unresponsive members that a node remembers. The limit for other regions derives from it.
+/// The maximum number of this region's unresponsive members that a node remembers. The limit for
+/// other regions derives from it.
 const GONE_MAX: usize = 1_024;
 
-/// A cluster member that others mention in gossip, but whose heartbeats do not arrive, is ignored for this time.
+/// A cluster member that others mention in gossip, but whose heartbeats do not arrive, is ignored
+/// for this time.
 const NAMED_FOR: Duration = Duration::from_secs(5);
 
 pub(super) struct ViewBuilder {
@@ -68,7 +73,8 @@ pub(super) struct ViewBuilder {
     info: MemberInfo,
     /// This node's identifier in its region's gossip group; `None` while it is not in that group.
     region_id: Option<IncarnationId>,
-    /// This node's identifier in the cross-region gossip group; `None` while it is not in that group.
+    /// This node's identifier in the cross-region gossip group; `None` while it is not in that
+    /// group.
     world_id: Option<IncarnationId>,
     entered: Option<Instant>,
     pub(super) region: RingTable,
@@ -80,12 +86,13 @@ pub(super) struct ViewBuilder {
     losses: Losses,
     /// Whether this node has run for long enough to notice partitions by itself.
     has_own_history: bool,
-    /// The members that have announced on their peer link that they leave the cluster, each with its generation (run number) and the time
-    /// of the announcement.
+    /// The members that have announced on their peer link that they leave the cluster, each with
+    /// its generation (run number) and the time of the announcement.
     leaving_peers: BTreeMap<Arc<str>, (u64, Instant)>,
     /// The peers to which this node is connected, each with its region; `None` until they are set.
     linked: Option<BTreeMap<Arc<str>, Arc<str>>>,
-    /// Regions whose members have tried to reach this node in the cross-region gossip group while it was not in it.
+    /// Regions whose members have tried to reach this node in the cross-region gossip group while
+    /// it was not in it.
     contacting_regions: BTreeSet<Arc<str>>,
     region_publisher: StatePublisher,
     world_publisher: StatePublisher,
@@ -111,18 +118,21 @@ struct OtherRegionMember {
     since: Option<Instant>,
 }
 
-/// What the gossip task has to do after the cluster view was updated, such as publishing keys or joining the ring between regions.
+/// What the gossip task has to do after the cluster view was updated, such as publishing keys or
+/// joining the ring between regions.
 #[derive(Default, PartialEq, Debug)]
 pub(super) struct GossipActions {
     pub(super) region: Vec<GossipKeyChange>,
     pub(super) world: Vec<GossipKeyChange>,
-    /// The member incarnations to stop gossiping about, for each gossip group; `None` if they have not changed.
+    /// The member incarnations to stop gossiping about, for each gossip group; `None` if they have
+    /// not changed.
     pub(super) to_mute: Option<MutedIncarnations>,
     /// Whether this node should be in the cross-region gossip group (the world ring).
     pub(super) in_world: bool,
     /// The addresses of the other members that represent this region in cross-region gossip.
     pub(super) neighbours: Vec<SocketAddr>,
-    /// The addresses of the other members that represent this region, but whose heartbeats are missing in cross-region gossip.
+    /// The addresses of the other members that represent this region, but whose heartbeats are
+    /// missing in cross-region gossip.
     pub(super) missing_neighbours: Vec<SocketAddr>,
     pub(super) changed: bool,
     pub(super) conflict: Option<IdentityConflict>,
@@ -134,7 +144,8 @@ pub(super) struct MutedIncarnations {
     pub(super) world: BTreeSet<IncarnationId>,
 }
 
-/// Why this node cannot keep its current identity in gossip: another run with its name has superseded it, or the cluster has forgotten it.
+/// Why this node cannot keep its current identity in gossip: another run with its name has
+/// superseded it, or the cluster has forgotten it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum IdentityConflict {
     Superseded { generation: u64, alive: bool },
@@ -192,7 +203,8 @@ impl ViewBuilder {
         &self.info
     }
 
-    /// Replaces what this node publishes about itself. Its region and address stay, because other members identify it by them.
+    /// Replaces what this node publishes about itself. Its region and address stay, because other
+    /// members identify it by them.
     pub(super) fn publish(&mut self, info: MemberInfo) {
         let (region, address) = (Arc::clone(&self.info.region), self.info.address);
         let left = self.info.state == MemberState::Left;
@@ -296,7 +308,8 @@ impl ViewBuilder {
         }
     }
 
-    /// Returns a conflict if another process uses this node's name, or if an operator has removed this node from the cluster.
+    /// Returns a conflict if another process uses this node's name, or if an operator has removed
+    /// this node from the cluster.
     fn conflict(&self, now: Instant) -> Option<IdentityConflict> {
         for (table, own) in [
             (&self.region, &self.region_id),
@@ -343,7 +356,8 @@ impl ViewBuilder {
         )
     }
 
-    /// Builds the view of the cluster from the collected gossip state. It gets the version number of the current view.
+    /// Builds the view of the cluster from the collected gossip state. It gets the version number
+    /// of the current view.
     fn build_view(&self, other_regions: &OtherRegions) -> ClusterView {
         let mut view = ClusterView {
             version: self.view.version,
@@ -414,7 +428,8 @@ impl ViewBuilder {
                 },
             );
         }
-        // The last row that a member behind a partition has published dates from before the partition.
+        // The last row that a member behind a partition has published dates from before the
+        // partition.
         let has_current_row = |ours: &OwnRegionMember| {
             !ours.member.is_alive() || ours.member.source == MemberSource::Direct
         };
@@ -439,7 +454,8 @@ impl ViewBuilder {
         view
     }
 
-    /// Returns the other members that represent this region in the gossip between regions (the world ring).
+    /// Returns the other members that represent this region in the gossip between regions (the
+    /// world ring).
     fn neighbours(&self) -> impl Iterator<Item = &Member> {
         let representatives = self
             .view

@@ -1,7 +1,8 @@
-//! Orders the changes that are made to the keyring for the whole cluster, so that nodes can merge their keyrings.
+//! Orders the changes that are made to the keyring for the whole cluster, so that nodes can merge
+//! their keyrings.
 //!
-//! The keys of each purpose have a version, and the higher one wins. `shoal keyring` changes one node and leaves the version alone, so
-//! its changes neither spread nor are undone by a peer.
+//! The keys of each purpose have a version, and the higher one wins. `shoal keyring` changes one
+//! node and leaves the version alone, so its changes neither spread nor are undone by a peer.
 
 use super::{KEYS_MAX, KeyId, KeyPurpose, KeySet, Keyring, KeyringError, LockOuts, SecretKey};
 use crate::stable_hash;
@@ -13,7 +14,8 @@ use std::{
 };
 use strum::VariantArray;
 
-/// A lock-out counts as this many steps, so that its token key wins over those that the node has seen during a partition.
+/// A lock-out counts as this many steps, so that its token key wins over those that the node has
+/// seen during a partition.
 const LOCK_OUT_STEPS: u64 = 1_000;
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -111,7 +113,8 @@ impl Keyring {
         merged
     }
 
-    /// If both sides of a partition have rotated the pepper, API keys need that of the side that loses too.
+    /// If both sides of a partition have rotated the pepper, API keys need that of the side that
+    /// loses too.
     fn keep_peppers_of(&mut self, loser: &Self) {
         for key in loser
             .pepper
@@ -151,7 +154,8 @@ impl Keyring {
         };
     }
 
-    /// Returns the keys and the history apart, for places from which earlier releases read the keys.
+    /// Returns the keys and the history apart, for places from which earlier releases read the
+    /// keys.
     pub fn reveal_apart(&self) -> (config::Secret, Option<String>) {
         (
             Self {

@@ -1,7 +1,8 @@
 //! Decides which valid certificates the cluster refuses.
 //!
-//! A node that cannot sign is locked out by its name. One that can would sign itself another name, so its region gets a new CA. Of the
-//! certificates from earlier CAs, only those stay valid that the other members had at that time.
+//! A node that cannot sign is locked out by its name. One that can would sign itself another name,
+//! so its region gets a new CA. Of the certificates from earlier CAs, only those stay valid that
+//! the other members had at that time.
 
 use aws_lc_rs::digest;
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
@@ -51,7 +52,8 @@ pub struct PeerCertificate {
     pub node: Arc<str>,
     pub region: Option<Arc<str>>,
     pub id: CertificateId,
-    /// All other certificates of its chain except the root. A peer may add some that have not signed it.
+    /// All other certificates of its chain except the root. A peer may add some that have not
+    /// signed it.
     pub authorities: Vec<AuthorityId>,
 }
 

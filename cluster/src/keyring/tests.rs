@@ -176,7 +176,8 @@ fn other_secrets_have_another_fingerprint_and_are_not_accepted() {
 }
 
 proptest! {
-    /// Three nodes take turns in random order. In each turn, a node takes the key rotation step that `next_step` returns.
+    /// Three nodes take turns in random order. In each turn, a node takes the key rotation step
+    /// that `next_step` returns.
     #[test]
     fn nodes_accept_each_other_during_a_rotation(turns in prop::collection::vec(0usize..3, 1..60)) {
         let purpose = KeyPurpose::Hash;

@@ -1,9 +1,10 @@
-//! The account of one rate limit key, on the node that coordinates (owns) the key in its region. Nodes report their usage, and get grants
-//! that say what they may admit.
+//! The account of one rate limit key, on the node that coordinates (owns) the key in its region.
+//! Nodes report their usage, and get grants that say what they may admit.
 //!
-//! The *level* is this region's estimate of the tokens in the bucket that all regions share. It is refilled at the limit's rate. It is
-//! charged with the usage that this region's nodes report, and with the predicted usage of other regions until they report. While a region
-//! is unreachable, the bucket holds only this region's share of the limit.
+//! The *level* is this region's estimate of the tokens in the bucket that all regions share. It is
+//! refilled at the limit's rate. It is charged with the usage that this region's nodes report, and
+//! with the predicted usage of other regions until they report. While a region is unreachable, the
+//! bucket holds only this region's share of the limit.
 
 mod admitted_totals;
 mod minimum_share;
@@ -30,59 +31,68 @@ use std::{
 /// The interval between two updates of a rate limit key's account while the key is in use.
 const TICK: Duration = Duration::from_millis(20);
 
-/// Every node that reports usage of a rate limit key is told what it may admit (a grant) at least this often.
+/// Every node that reports usage of a rate limit key is told what it may admit (a grant) at least
+/// this often.
 const GRANT_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-/// The minimum interval between two rate limit grants, which tell a node what it may admit, unless the grant is urgent.
+/// The minimum interval between two rate limit grants, which tell a node what it may admit, unless
+/// the grant is urgent.
 const GRANT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// While a rate limit key is short of tokens, nodes that have not reported usage of it are sent its bucket level this often.
+/// While a rate limit key is short of tokens, nodes that have not reported usage of it are sent its
+/// bucket level this often.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum interval between two updates of a rate limit key's account while the key has no requests.
+/// The maximum interval between two updates of a rate limit key's account while the key has no
+/// requests.
 const IDLE_STEP_MAX: Duration = Duration::from_secs(60);
 
-/// A rate limit key's account is closed after this time without usage reports, or once its bucket is full if that takes longer.
+/// A rate limit key's account is closed after this time without usage reports, or once its bucket
+/// is full if that takes longer.
 const CLOSE_AFTER: Duration = Duration::from_secs(5);
 
-/// For this time after a rate limit key's account is opened, nodes keep their leases (assigned rates): the key's owner may not know all
-/// nodes yet.
+/// For this time after a rate limit key's account is opened, nodes keep their leases (assigned
+/// rates): the key's owner may not know all nodes yet.
 const LEARNING_TIME: Duration = Duration::from_millis(500);
 
 /// In how many seconds the surplus tokens in a rate limit's bucket are handed out to nodes.
 const SURPLUS_TIME: f64 = 0.25;
 /// In how many seconds a rate limit's debt (a negative bucket level) is recovered.
 const DEBT_TIME: f64 = 1.0;
-/// The seconds in which a token surplus or debt is corrected for rate limits so small that a node gets single tokens: there the bucket
-/// level moves by chance, in both directions.
+/// The seconds in which a token surplus or debt is corrected for rate limits so small that a node
+/// gets single tokens: there the bucket level moves by chance, in both directions.
 const SPARSE_TIME: f64 = 0.35;
-/// The seconds in which a rate limit's token debt is recovered if several regions recover it at the same time and learn of it late.
+/// The seconds in which a rate limit's token debt is recovered if several regions recover it at the
+/// same time and learn of it late.
 const DEBT_TIME_SHARED: f64 = 2.0;
 
-/// Surplus tokens in a rate limit's bucket count as a burst if they exceed this many seconds of the rate.
+/// Surplus tokens in a rate limit's bucket count as a burst if they exceed this many seconds of the
+/// rate.
 const BURST_SURPLUS: f64 = 5.0;
-/// A burst of surplus rate limit tokens is handed out within about this many seconds, however much is requested.
+/// A burst of surplus rate limit tokens is handed out within about this many seconds, however much
+/// is requested.
 const BURST_TIME: f64 = 1.0;
 
 /// The fraction of a limit's rate that may be withheld to recover a token debt.
 const WITHHELD_MAX: f64 = 0.5;
-/// The fraction of a limit's rate that may be added to hand out surplus tokens, if other regions add some, too.
+/// The fraction of a limit's rate that may be added to hand out surplus tokens, if other regions
+/// add some, too.
 const ADDED_MAX: f64 = 0.3;
 
 /// The assumed delay of a message in seconds, when the buckets of two nodes are compared.
 const MESSAGE_DELAY: f64 = 0.05;
 
-/// Below this demand, in tokens per second, a rate limit need not be divided among nodes by leases: requests rarely arrive before the
-/// previous one has been reported.
+/// Below this demand, in tokens per second, a rate limit need not be divided among nodes by leases:
+/// requests rarely arrive before the previous one has been reported.
 pub const LEASE_DEMAND_MIN: f64 = 3.3;
 
-/// A node's lease (its assigned part of a rate limit) exceeds its last reported demand by this factor, so that growing demand is not
-/// refused.
+/// A node's lease (its assigned part of a rate limit) exceeds its last reported demand by this
+/// factor, so that growing demand is not refused.
 const LEASE_MARGIN: f64 = 1.15;
 const SHARE_MARGIN: f64 = 1.06;
 
-/// An unreachable region keeps its share of a rate limit for this time. After that it loses half of the rest in each half-life, and the
-/// other regions get it.
+/// An unreachable region keeps its share of a rate limit for this time. After that it loses half of
+/// the rest in each half-life, and the other regions get it.
 pub const SHARE_HELD_FOR: Duration = Duration::from_secs(60);
 pub const SHARE_HALF_LIFE: Duration = Duration::from_secs(30);
 
@@ -95,30 +105,36 @@ pub struct AccountContext {
     pub unreachable_regions: BTreeMap<u32, Instant>,
     /// Live nodes in this region.
     pub live_nodes: usize,
-    /// The fraction of the region's rate limit share for the nodes that are reachable: [`super::reachable_share`].
+    /// The fraction of the region's rate limit share for the nodes that are reachable:
+    /// [`super::reachable_share`].
     pub reachable_share: f64,
     /// The same for limits with `partitioned = "keep"`. It does not grow while a partition lasts.
     pub kept_share: f64,
-    /// Set if this node has restarted and has not found all its former peers again: the fraction of a rate limit that belongs to the nodes
-    /// that it has found. It caps their share of limits with `partitioned = "keep"`.
+    /// Set if this node has restarted and has not found all its former peers again: the fraction of
+    /// a rate limit that belongs to the nodes that it has found. It caps their share of limits with
+    /// `partitioned = "keep"`.
     pub share_beside_missed: Option<f64>,
     /// How many starts of nodes in other regions this node has seen.
     pub other_region_starts: u64,
-    /// The number of nodes whose rate limit usage may be unreported: those in reachable regions that stopped responding without announcing
-    /// it, and those of this region that have just started.
+    /// The number of nodes whose rate limit usage may be unreported: those in reachable regions
+    /// that stopped responding without announcing it, and those of this region that have just
+    /// started.
     pub lost_nodes: usize,
 }
 
-/// What one update of a rate limit key's account produces: the messages to send, and the time of the next update.
+/// What one update of a rate limit key's account produces: the messages to send, and the time of
+/// the next update.
 #[derive(Debug, Default)]
 pub struct AccountOutput {
     pub grants: Vec<(u32, LeaseGrant)>,
-    /// The usage report for the nodes that coordinate this rate limit key in all other regions, if one is due.
+    /// The usage report for the nodes that coordinate this rate limit key in all other regions, if
+    /// one is due.
     pub region_report: Option<RegionReport>,
-    /// The token bucket's level, for nodes of the region that have not reported the rate limit key: they start from it when they get the
-    /// first request.
+    /// The token bucket's level, for nodes of the region that have not reported the rate limit key:
+    /// they start from it when they get the first request.
     pub level_hint: Option<f32>,
-    /// When to call [`Account::step`] again; `None` if the rate limit key's account is to be closed.
+    /// When to call [`Account::step`] again; `None` if the rate limit key's account is to be
+    /// closed.
     pub next_step_at: Option<Instant>,
 }
 
@@ -130,17 +146,18 @@ pub struct Account {
     opened_at: Instant,
     last_report_at: Instant,
     nodes: SmallMap<u32, NodeUsage>,
-    /// The usage reported by the nodes that own this rate limit key in other regions, by region and node. There may be two for one region
-    /// while its nodes disagree.
+    /// The usage reported by the nodes that own this rate limit key in other regions, by region and
+    /// node. There may be two for one region while its nodes disagree.
     regions: SmallMap<(u32, u32), RegionUsage>,
-    /// The regions that are or recently were unreachable, each with the time when it was lost and the time when it was last seen to be
-    /// unreachable.
+    /// The regions that are or recently were unreachable, each with the time when it was lost and
+    /// the time when it was last seen to be unreachable.
     unreachable_regions: BTreeMap<u32, (Instant, Instant)>,
     saturated: bool,
-    /// Whether less than half of the limit's rate is requested and more than half of its burst is left. Small errors do not matter then.
+    /// Whether less than half of the limit's rate is requested and more than half of its burst is
+    /// left. Small errors do not matter then.
     far_from_limit: bool,
-    /// Whether some region or part of this region is unreachable, so that the token bucket holds only this region's share of the rate
-    /// limit.
+    /// Whether some region or part of this region is unreachable, so that the token bucket holds
+    /// only this region's share of the rate limit.
     partitioned: bool,
     /// This region's fraction of the limit's rate.
     share: f64,
@@ -149,21 +166,26 @@ pub struct Account {
     /// Rate limit tokens charged for this region's usage since the key's account was opened.
     admitted: f64,
     admitted_totals: AdmittedTotals,
-    /// When `admitted_totals` began to count; `None` while another node owns the rate limit key and gets the usage reports.
+    /// When `admitted_totals` began to count; `None` while another node owns the rate limit key and
+    /// gets the usage reports.
     totals_since: Option<Instant>,
     last_region_report: Option<SentRegionReport>,
     last_hint_at: Option<Instant>,
-    /// Whether all nodes of the region report usage of the rate limit key, or have been told its bucket's level.
+    /// Whether all nodes of the region report usage of the rate limit key, or have been told its
+    /// bucket's level.
     all_informed: bool,
-    /// Whether, as far as this node knows, all nodes of the other regions report usage of the rate limit key or have been told its bucket's
-    /// level.
+    /// Whether, as far as this node knows, all nodes of the other regions report usage of the rate
+    /// limit key or have been told its bucket's level.
     other_regions_informed: bool,
-    /// The total time in which nodes could admit up to half of the rate limit without reporting it to the key's owner node.
+    /// The total time in which nodes could admit up to half of the rate limit without reporting it
+    /// to the key's owner node.
     unreported_for: Duration,
-    /// Whether rate limit tokens have been charged since the last update, which other nodes and regions should learn of.
+    /// Whether rate limit tokens have been charged since the last update, which other nodes and
+    /// regions should learn of.
     has_new_charges: bool,
-    /// Tokens that were charged because one region reported a lower bucket level than its own usage explains. They are attributed to
-    /// regions that have not reported yet, and offset against their first reports.
+    /// Tokens that were charged because one region reported a lower bucket level than its own usage
+    /// explains. They are attributed to regions that have not reported yet, and offset against
+    /// their first reports.
     charged_in_advance: f64,
 }
 
@@ -173,17 +195,19 @@ struct NodeUsage {
     admitted: u32,
     demand: f64,
     lease_rate: f64,
-    /// Rate limit tokens charged in advance for the time since the node's last usage report, assuming that it uses its lease (assigned
-    /// rate).
+    /// Rate limit tokens charged in advance for the time since the node's last usage report,
+    /// assuming that it uses its lease (assigned rate).
     predicted: f64,
     last_report_at: Instant,
     sent: Option<(Instant, LeaseGrant)>,
-    /// Whether the node waits for a grant, which tells it what it may admit for this rate limit key.
+    /// Whether the node waits for a grant, which tells it what it may admit for this rate limit
+    /// key.
     needs_grant: bool,
 }
 
 impl NodeUsage {
-    /// Rate limit tokens per second that the node admits under its lease (assigned rate), at its current demand.
+    /// Rate limit tokens per second that the node admits under its lease (assigned rate), at its
+    /// current demand.
     fn admits(&self) -> f64 {
         let lease = self.sent.map_or(Lease::default(), |(_, grant)| grant.lease);
         if lease.portion > 0.0 {
@@ -223,7 +247,8 @@ impl Account {
         }
     }
 
-    /// Charges the rate limit key's bucket for the tokens that a node reports as admitted. Late and repeated reports change nothing.
+    /// Charges the rate limit key's bucket for the tokens that a node reports as admitted. Late and
+    /// repeated reports change nothing.
     pub fn apply_report(&mut self, stamp: ItemStamp, report: UsageReport, now: Instant) {
         let node = stamp.sender;
         if self
@@ -238,7 +263,8 @@ impl Account {
         self.last_report_at = now;
         self.level += known.map_or(0.0, |known| known.predicted);
         let charged = match known {
-            // If the counter went down, it started again: the node reused the cell of the key, or was restarted.
+            // If the counter went down, it started again: the node reused the cell of the key, or
+            // was restarted.
             Some(known) if known.stamp.incarnation == stamp.incarnation => {
                 let more = report.admitted.wrapping_sub(known.admitted);
                 let more = if more < u32::MAX / 2 {
@@ -293,7 +319,8 @@ impl Account {
         );
     }
 
-    /// Applies a limit's changed rate or burst. The token bucket keeps its fill percentage, and a debt takes as long to recover as before.
+    /// Applies a limit's changed rate or burst. The token bucket keeps its fill percentage, and a
+    /// debt takes as long to recover as before.
     pub fn set_terms(&mut self, terms: RateTerms) {
         if terms != self.terms {
             let predicted_by_nodes: f64 = self
@@ -318,13 +345,14 @@ impl Account {
         }
     }
 
-    /// Notes that another node owns the rate limit key now. Usage reports go to that node, so the totals of admitted tokens start again if
-    /// the key comes back.
+    /// Notes that another node owns the rate limit key now. Usage reports go to that node, so the
+    /// totals of admitted tokens start again if the key comes back.
     pub fn lose_ownership(&mut self) {
         self.totals_since = None;
     }
 
-    /// Returns for how long the totals of admitted rate limit tokens have been counted. Starts to count them if necessary.
+    /// Returns for how long the totals of admitted rate limit tokens have been counted. Starts to
+    /// count them if necessary.
     fn totals_age(&mut self, now: Instant) -> Duration {
         if self.totals_since.is_none() {
             self.admitted_totals = AdmittedTotals::default();
@@ -363,7 +391,8 @@ impl Account {
             || context.reachable_share < 1.0
             || self.share_beside_missed(context).is_some();
         if self.partitioned && !is_partitioned {
-            // The debt was that of this region's share. It is forgiven, as other regions forgive theirs.
+            // The debt was that of this region's share. It is forgiven, as other regions forgive
+            // theirs.
             self.level = self.level.max(0.0);
         }
         self.partitioned = is_partitioned;
@@ -451,7 +480,8 @@ impl Account {
         let full_in = Duration::try_from_secs_f64((burst - level) / rate).unwrap_or(Duration::MAX);
         let closes =
             (self.last_report_at + CLOSE_AFTER).max(now.checked_add(full_in).unwrap_or(now));
-        // Nothing is predicted or leased for rare requests under a small limit, and each token that is used causes a step at once.
+        // Nothing is predicted or leased for rare requests under a small limit, and each token that
+        // is used causes a step at once.
         let is_rare = small
             && total_demand <= LEASE_DEMAND_MIN
             && !self.partitioned
@@ -470,8 +500,8 @@ impl Account {
         output
     }
 
-    /// The interval until the next update of a rate limit key without requests: the time in which a quarter of a token is gained, or less
-    /// if a usage report to other regions is due.
+    /// The interval until the next update of a rate limit key without requests: the time in which a
+    /// quarter of a token is gained, or less if a usage report to other regions is due.
     fn rest(&self, has_demand: bool, context: &AccountContext) -> Duration {
         if has_demand
             || context.regions > 1
@@ -496,7 +526,8 @@ impl Account {
         self.level
     }
 
-    /// Whether the node reports requests for the rate limit key. It is then told what it may admit, and needs no hints of the bucket level.
+    /// Whether the node reports requests for the rate limit key. It is then told what it may admit,
+    /// and needs no hints of the bucket level.
     pub fn is_reported_by(&self, node: u32) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.demand > 0.0)
     }
@@ -518,7 +549,8 @@ impl Account {
         }
     }
 
-    /// Whether this region is limited to its share of the rate limit because others are unreachable.
+    /// Whether this region is limited to its share of the rate limit because others are
+    /// unreachable.
     pub fn is_partitioned(&self) -> bool {
         self.partitioned
     }
@@ -544,7 +576,8 @@ impl Account {
         self.forget_regions(context, now);
     }
 
-    /// Returns the requested tokens per second in this region, and in each other region as last reported.
+    /// Returns the requested tokens per second in this region, and in each other region as last
+    /// reported.
     fn demands(&self) -> (f64, BTreeMap<u32, f64>) {
         let demand = self.nodes.values().map(|node| node.demand).sum();
         let mut others = BTreeMap::new();
@@ -558,7 +591,8 @@ impl Account {
         (demand, others)
     }
 
-    /// Advances the token bucket's level to `now`, and computes this region's share of the limit's rate.
+    /// Advances the token bucket's level to `now`, and computes this region's share of the limit's
+    /// rate.
     fn advance(
         &mut self,
         demand: f64,
@@ -573,8 +607,8 @@ impl Account {
             ..
         } = self.terms;
         let passed = now.saturating_duration_since(self.at).as_secs_f64();
-        // A report covers everything before it, so predictions start at the report or the last step, whichever is
-        // later.
+        // A report covers everything before it, so predictions start at the report or the last
+        // step, whichever is later.
         let before = self.at;
         let unreported_seconds = |heard: Instant| {
             now.saturating_duration_since(before.max(heard))
@@ -595,7 +629,8 @@ impl Account {
             (wanted(demand) + (rate - wants).max(0.0) * if all > 0.0 { demand / all } else { 1.0 })
                 / rate
         };
-        // Reachable regions get the expired part of an unreachable region's share, in proportion to their own.
+        // Reachable regions get the expired part of an unreachable region's share, in proportion to
+        // their own.
         let given = |(id, since): (&u32, &Instant)| {
             others
                 .get(id)
@@ -635,7 +670,8 @@ impl Account {
             .map_or(self.share, |part| self.share.min(part * fair));
 
         let mut predicted_by_nodes = 0.0;
-        // For small limits, single tokens matter: the account waits for reports instead of predicting them.
+        // For small limits, single tokens matter: the account waits for reports instead of
+        // predicting them.
         let is_predictable = self.saturated && !self.is_small(context.live_nodes);
         if is_predictable {
             for node in self.nodes.values_mut() {
@@ -665,9 +701,10 @@ impl Account {
         } else {
             (self.share * burst).max(1.0)
         };
-        // Debt below the floor is dropped, so that minutes of excess are not followed by minutes of refusals. The floor
-        // is deep enough for what all reporting nodes can admit in the same instant. A caller therefore gains nothing
-        // by sending requests to all of them again and again.
+        // Debt below the floor is dropped, so that minutes of excess are not followed by minutes of
+        // refusals. The floor is deep enough for what all reporting nodes can admit in the same
+        // instant. A caller therefore gains nothing by sending requests to all of them again and
+        // again.
         let shallow = burst.max(rate / 2.0);
         let floor = if carries_debt {
             rate * CARRIED_DEBT_MAX.as_secs_f64()
@@ -761,8 +798,8 @@ impl Account {
             .collect()
     }
 
-    /// Returns the fraction, from 0 to 1, of a region's share of the rate limit that is still reserved for it, if it has been unreachable
-    /// `since` that time.
+    /// Returns the fraction, from 0 to 1, of a region's share of the rate limit that is still
+    /// reserved for it, if it has been unreachable `since` that time.
     fn share_left(&self, since: Instant, now: Instant) -> f64 {
         if self.terms.partitioned == PartitionPolicy::Keep {
             1.0
@@ -771,15 +808,17 @@ impl Account {
         }
     }
 
-    /// Whether the rate limit is so small that single tokens matter: every node that may get the next request has to know of each token.
-    /// That also holds for a limit that one request may use up.
+    /// Whether the rate limit is so small that single tokens matter: every node that may get the
+    /// next request has to know of each token. That also holds for a limit that one request may use
+    /// up.
     fn is_small(&self, nodes: usize) -> bool {
         self.terms.carries_debt
             || self.terms.rate < 5.0 && self.terms.burst < 4.0 * nodes.max(5) as f64
     }
 }
 
-/// Whether two leases (parts of a rate limit assigned to a node) differ by more than the fraction `part` of the first one.
+/// Whether two leases (parts of a rate limit assigned to a node) differ by more than the fraction
+/// `part` of the first one.
 fn differ(one: &Lease, other: &Lease, part: f32) -> bool {
     let by_request = [one, other].map(|lease| lease.portion > 0.0);
     let (mine, others) = if by_request == [true; 2] {
@@ -790,7 +829,8 @@ fn differ(one: &Lease, other: &Lease, part: f32) -> bool {
     by_request[0] != by_request[1] || (mine - others).abs() > part * mine
 }
 
-/// Returns the part, from 0 to 1, of a limit's share that is still reserved for nodes that have been `silent` for this long.
+/// Returns the part, from 0 to 1, of a limit's share that is still reserved for nodes that have
+/// been `silent` for this long.
 pub(super) fn share_left_after(silent: Duration) -> f64 {
     0.5_f64
         .powf(silent.saturating_sub(SHARE_HELD_FOR).as_secs_f64() / SHARE_HALF_LIFE.as_secs_f64())

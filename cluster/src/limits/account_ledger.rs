@@ -1,6 +1,8 @@
-//! Holds all rate limit accounts of one node: for the keys that it owns, and for the keys that other nodes believe it owns.
+//! Holds all rate limit accounts of one node: for the keys that it owns, and for the keys that
+//! other nodes believe it owns.
 //!
-//! The number of accounts is limited. If a node reports a key for which there is no room, it is told so and counts that key locally.
+//! The number of accounts is limited. If a node reports a key for which there is no room, it is
+//! told so and counts that key locally.
 
 use super::{
     Account, AccountContext, AccountOutput, ItemStamp, LimitKey, RateTerms, RegionReport,
@@ -13,8 +15,8 @@ use std::{
 
 #[derive(Debug)]
 pub struct AccountLedger {
-    /// The account (usage state) of each rate limit key. Each account has its own allocation, because the nodes of a map reserve space for
-    /// more entries than they hold.
+    /// The account (usage state) of each rate limit key. Each account has its own allocation,
+    /// because the nodes of a map reserve space for more entries than they hold.
     accounts: BTreeMap<LimitKey, Box<LedgerEntry>>,
     schedule: BTreeSet<(Instant, LimitKey)>,
     accounts_max: usize,
@@ -29,8 +31,8 @@ struct LedgerEntry {
 }
 
 impl AccountLedger {
-    /// Creates a ledger with room for the accounts of `accounts_max` rate limit keys. Updates that can wait run in
-    /// [rounds](super::next_round) counted from `epoch`.
+    /// Creates a ledger with room for the accounts of `accounts_max` rate limit keys. Updates that
+    /// can wait run in [rounds](super::next_round) counted from `epoch`.
     pub fn new(accounts_max: usize, epoch: Instant) -> Self {
         Self {
             accounts: BTreeMap::new(),
@@ -41,7 +43,8 @@ impl AccountLedger {
         }
     }
 
-    /// Returns when the next rate limit account is due for an update, and so when to call [`AccountLedger::step`]; `None` without accounts.
+    /// Returns when the next rate limit account is due for an update, and so when to call
+    /// [`AccountLedger::step`]; `None` without accounts.
     pub fn next_step_at(&self) -> Option<Instant> {
         self.schedule.first().map(|(due, _)| *due)
     }
@@ -62,12 +65,14 @@ impl AccountLedger {
         self.accounts.is_empty()
     }
 
-    /// Returns the number of usage reports that were rejected because the ledger had no room for another rate limit key.
+    /// Returns the number of usage reports that were rejected because the ledger had no room for
+    /// another rate limit key.
     pub fn rejected(&self) -> u64 {
         self.rejected
     }
 
-    /// Applies a node's usage report to the key's account, which is opened if necessary. Returns whether there was room for the key.
+    /// Applies a node's usage report to the key's account, which is opened if necessary. Returns
+    /// whether there was room for the key.
     pub fn apply_report(
         &mut self,
         limit_key: LimitKey,
@@ -149,8 +154,8 @@ impl AccountLedger {
         }
     }
 
-    /// Runs the scheduled update of each rate limit account that is due, and returns the outputs by key. Removes the accounts that need no
-    /// further update.
+    /// Runs the scheduled update of each rate limit account that is due, and returns the outputs by
+    /// key. Removes the accounts that need no further update.
     pub fn step(
         &mut self,
         context: &AccountContext,

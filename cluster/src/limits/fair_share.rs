@@ -1,7 +1,8 @@
 //! Max-min fairness: divides a capacity among unweighted demands.
 
-/// Returns the level up to which demands are met in full, so that together they get `capacity`. A demand below the
-/// level gets what it requests, any other gets the level. Returns infinity if there is enough for all.
+/// Returns the level up to which demands are met in full, so that together they get `capacity`. A
+/// demand below the level gets what it requests, any other gets the level. Returns infinity if
+/// there is enough for all.
 ///
 /// Bertsekas and Gallager, Data Networks, section 6.5.2.
 pub fn max_min_level(capacity: f64, demands: impl IntoIterator<Item = f64>) -> f64 {

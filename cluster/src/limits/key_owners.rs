@@ -1,5 +1,5 @@
-//! Tracks which members may own (coordinate) limit keys, in this region and in others, and which regions are unreachable. `placement.rs`
-//! picks the owner of a key among them by a hash.
+//! Tracks which members may own (coordinate) limit keys, in this region and in others, and which
+//! regions are unreachable. `placement.rs` picks the owner of a key among them by a hash.
 
 use super::{AccountContext, placement, reachable_share};
 use crate::member::{ClusterView, Member, MemberLiveness, MemberState};
@@ -9,22 +9,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// In a cluster of up to this many nodes, every node stores the usage of every quota key, so that any single disk or backup has all usage.
+/// In a cluster of up to this many nodes, every node stores the usage of every quota key, so that
+/// any single disk or backup has all usage.
 const ALL_HOLD_MAX: usize = 5;
 
-/// In a larger cluster, at least this many nodes store the usage of a quota key, so that it survives the loss of any two.
+/// In a larger cluster, at least this many nodes store the usage of a quota key, so that it
+/// survives the loss of any two.
 const HOLDERS_MIN: usize = 3;
 
-/// How long after its start a node may not yet have reported the rate limit tokens that it admitted before it saw other nodes.
+/// How long after its start a node may not yet have reported the rate limit tokens that it admitted
+/// before it saw other nodes.
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
-/// How long a restarted node waits for a link to a peer from its previous run. Once it has a link, it waits for gossip until `SEEN_WITHIN`.
-/// Both times count from the node's start.
+/// How long a restarted node waits for a link to a peer from its previous run. Once it has a link,
+/// it waits for gossip until `SEEN_WITHIN`. Both times count from the node's start.
 const LINKED_WITHIN: Duration = Duration::from_secs(2);
 const SEEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Determines which node owns (does the counting for) each limit key, from this node's view of the cluster. Members and regions get
-/// numbers, which are valid on this node only.
+/// Determines which node owns (does the counting for) each limit key, from this node's view of the
+/// cluster. Members and regions get numbers, which are valid on this node only.
 #[derive(Debug)]
 pub struct KeyOwners {
     version: u64,
@@ -36,21 +39,22 @@ pub struct KeyOwners {
     generations: BTreeMap<Arc<str>, u64>,
     /// The region and the zone of each live member.
     zones: BTreeMap<Arc<str>, (Arc<str>, Arc<str>)>,
-    /// How many starts of members of other regions this node has seen, and (next field) how many members of reachable regions have stopped
-    /// responding.
+    /// How many starts of members of other regions this node has seen, and (next field) how many
+    /// members of reachable regions have stopped responding.
     other_region_starts: u64,
     gone_nodes: usize,
     /// When members of this region have recently started.
     recent_starts: Vec<Instant>,
-    /// The number of live members of this region, and (next field) of its members that have not left on purpose.
+    /// The number of live members of this region, and (next field) of its members that have not
+    /// left on purpose.
     seen: usize,
     known: usize,
     /// When each member of this region was lost that may be behind a partition, the latest first.
     lost: Vec<Instant>,
     /// The number of such members that neighbours report.
     reported_lost: usize,
-    /// How many other nodes this node remembers from its previous run, and since when it has waited to hear from them; `None` once it has
-    /// seen any other node.
+    /// How many other nodes this node remembers from its previous run, and since when it has waited
+    /// to hear from them; `None` once it has seen any other node.
     remembered_nodes: Option<(usize, Instant)>,
     is_linked: bool,
     missed: MissedNodes,
@@ -58,12 +62,13 @@ pub struct KeyOwners {
     region_names: NameNumbers,
 }
 
-/// Counts the members that a node knew before its restart and has not heard of since. They may be behind a network partition, or the whole
-/// cluster may have been down.
+/// Counts the members that a node knew before its restart and has not heard of since. They may be
+/// behind a network partition, or the whole cluster may have been down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MissedNodes {
     pub in_region: usize,
-    /// The number of regions that this node knew before its restart, and of which it has not heard of any member since.
+    /// The number of regions that this node knew before its restart, and of which it has not heard
+    /// of any member since.
     pub regions: usize,
 }
 
@@ -72,13 +77,15 @@ pub struct MissedNodes {
 pub struct LimitNode {
     pub name: Arc<str>,
     pub in_other_region: bool,
-    /// Identifies the member's current process. It changes with each restart, after which the member may have lost what it was told.
+    /// Identifies the member's current process. It changes with each restart, after which the
+    /// member may have lost what it was told.
     pub run_id: u64,
 }
 
 #[derive(Debug, Default)]
 struct RegionOwners {
-    /// Members that may own (coordinate) a limit key. If the region is unreachable, these are the members that may own one once it is back.
+    /// Members that may own (coordinate) a limit key. If the region is unreachable, these are the
+    /// members that may own one once it is back.
     present: Vec<Arc<str>>,
     /// Since when the region is unreachable.
     unreachable_since: Option<Instant>,
@@ -95,7 +102,8 @@ struct NameNumbers {
 }
 
 impl KeyOwners {
-    /// Creates the table of limit key owners for a cluster in which this node, `me`, is the only member.
+    /// Creates the table of limit key owners for a cluster in which this node, `me`, is the only
+    /// member.
     pub fn new(me: Arc<str>, region: Arc<str>) -> Self {
         let itself = RegionOwners {
             present: vec![Arc::clone(&me)],
@@ -127,8 +135,9 @@ impl KeyOwners {
         }
     }
 
-    /// Sets how many other nodes the cluster had before this node restarted. During the few seconds in which it waits to see one of them,
-    /// it takes only its own share of each limit, so that a restart does not double the limit. After that wait they count as down.
+    /// Sets how many other nodes the cluster had before this node restarted. During the few seconds
+    /// in which it waits to see one of them, it takes only its own share of each limit, so that a
+    /// restart does not double the limit. After that wait they count as down.
     pub fn with_remembered_nodes(self, others: usize, now: Instant) -> Self {
         Self {
             remembered_nodes: (others > 0).then_some((others, now)),
@@ -153,7 +162,8 @@ impl KeyOwners {
         &self.own_region
     }
 
-    /// Updates which members may own (coordinate) limit keys, from a view of the cluster. Returns `false` if that view is already in use.
+    /// Updates which members may own (coordinate) limit keys, from a view of the cluster. Returns
+    /// `false` if that view is already in use.
     pub fn apply_view(&mut self, view: &ClusterView, now: Instant) -> bool {
         if view.version == self.version {
             return false;
@@ -307,8 +317,9 @@ impl KeyOwners {
         .map_or(owner, |at| Arc::clone(others[at]))
     }
 
-    /// Returns the owner of the key in the whole cluster, and whether it is in another region. It is the best of the
-    /// regional owners, which is the same node that rendezvous hashing over all members would choose.
+    /// Returns the owner of the key in the whole cluster, and whether it is in another region. It
+    /// is the best of the regional owners, which is the same node that rendezvous hashing over all
+    /// members would choose.
     pub fn owner_in_cluster(&mut self, key: u64) -> (Arc<str>, bool) {
         let here = self.owner_in_region(key);
         // Unreachable regions cannot be asked.
@@ -327,8 +338,10 @@ impl KeyOwners {
         (all().nth(best).unwrap_or(&here).clone(), best > 0)
     }
 
-    /// Returns the nodes that hold the quota account of a key: its owner in each reachable region, this region's first.
-    /// With fewer than three regions, further members hold the account, in other zones if possible. In a small cluster all nodes do.
+    /// Returns the nodes that hold the quota account of a key: its owner in each reachable region,
+    /// this region's first.
+    /// With fewer than three regions, further members hold the account, in other zones if possible.
+    /// In a small cluster all nodes do.
     pub fn quota_holders(&mut self, key: u64) -> Vec<LimitNode> {
         let slot = placement::hash_slot(key);
         if let Some(holders) = self.quota_holders.get(&slot) {
@@ -363,7 +376,8 @@ impl KeyOwners {
         holders
     }
 
-    /// Chooses one more holder for the quota accounts of a hash slot. The choice is the same in every region.
+    /// Chooses one more holder for the quota accounts of a hash slot. The choice is the same in
+    /// every region.
     fn next_holder(
         &self,
         slot: usize,
@@ -438,8 +452,8 @@ impl KeyOwners {
         Some(owner)
     }
 
-    /// Returns the cluster state that rate limit accounting needs: the numbers of regions and live nodes, and which regions are
-    /// unreachable.
+    /// Returns the cluster state that rate limit accounting needs: the numbers of regions and live
+    /// nodes, and which regions are unreachable.
     pub fn account_context(&mut self, now: Instant) -> AccountContext {
         let unreachable_regions = self
             .regions
@@ -460,7 +474,8 @@ impl KeyOwners {
         let beside = |lost: usize, since: Instant| {
             reachable_share(seen, seen + lost, now.saturating_duration_since(since))
         };
-        // Each loss expires by its own age, so that a new one does not renew the claim of older ones.
+        // Each loss expires by its own age, so that a new one does not renew the claim of older
+        // ones.
         let shares = self
             .lost
             .iter()

@@ -1,9 +1,10 @@
-//! Determines which member of a region owns (coordinates) a limit key. There is no election: every node computes the owner from the members
-//! that it sees.
+//! Determines which member of a region owns (coordinates) a limit key. There is no election: every
+//! node computes the owner from the members that it sees.
 //!
-//! The upper ten bits of a key's hash select one of 1,024 slots, and rendezvous hashing (Thaler and Ravishankar, 1998)
-//! selects the owner of each slot. A member that joins or leaves moves only its own slots. Nodes with different views
-//! may name different owners for a while; [`super`] says what that costs.
+//! The upper ten bits of a key's hash select one of 1,024 slots, and rendezvous hashing (Thaler and
+//! Ravishankar, 1998) selects the owner of each slot. A member that joins or leaves moves only its
+//! own slots. Nodes with different views may name different owners for a while; [`super`] says what
+//! that costs.
 
 use crate::stable_hash::stable_hash;
 
@@ -12,12 +13,14 @@ pub const HASH_SLOTS: usize = 1 << HASH_SLOT_BITS;
 
 pub const HASH_SLOT_BITS: u32 = 10;
 
-/// Maps the hash of a limit key to its hash slot, which determines the member that coordinates the key.
+/// Maps the hash of a limit key to its hash slot, which determines the member that coordinates the
+/// key.
 pub fn hash_slot(key: u64) -> usize {
     (key >> (64 - HASH_SLOT_BITS)) as usize
 }
 
-/// Returns the index of the member that coordinates the limit keys in this hash slot; `None` if there are no members.
+/// Returns the index of the member that coordinates the limit keys in this hash slot; `None` if
+/// there are no members.
 pub fn owner<'a>(slot: usize, members: impl IntoIterator<Item = &'a str>) -> Option<usize> {
     let scored = members
         .into_iter()
@@ -78,7 +81,8 @@ mod tests {
         assert!(moved.clone().all(|(before, _)| before == "c"));
     }
 
-    /// The expected values were computed by another program, because members of different builds have to agree.
+    /// The expected values were computed by another program, because members of different builds
+    /// have to agree.
     #[test]
     fn ownership_is_part_of_the_protocol() {
         assert_eq!(

@@ -1,29 +1,33 @@
 //! Counts what the members of a cluster have used of their quotas.
 //!
-//! A quota account has one counter for each member: how much that member has admitted for one key in one window. Counters only grow, so the
-//! larger of two values is the later one, and the total is the sum of each member's largest value. This is a grow-only counter (Shapiro and
-//! others, 2011). Lost, repeated and reordered messages only delay the total. A member that was unreachable is counted in full once it
-//! reports again.
+//! A quota account has one counter for each member: how much that member has admitted for one key
+//! in one window. Counters only grow, so the larger of two values is the later one, and the total
+//! is the sum of each member's largest value. This is a grow-only counter (Shapiro and others,
+//! 2011). Lost, repeated and reordered messages only delay the total. A member that was unreachable
+//! is counted in full once it reports again.
 //!
-//! In each region, the node that owns (coordinates) the key holds the account ([`super::KeyOwners::quota_holders`]). These holders send
-//! each other their counters until all have confirmed them. A node that is no longer a holder hands its account over, so that no usage is
-//! lost when the membership changes. A draining node also keeps its copy.
+//! In each region, the node that owns (coordinates) the key holds the account
+//! ([`super::KeyOwners::quota_holders`]). These holders send each other their counters until all
+//! have confirmed them. A node that is no longer a holder hands its account over, so that no usage
+//! is lost when the membership changes. A draining node also keeps its copy.
 
 use super::{LimitKey, small_map::SmallMap};
 use std::{collections::BTreeMap, time::Duration};
 
-/// The maximum number of quota keys in one shard (group of keys) whose usage is counted for the whole cluster. For further keys, each node
-/// counts only its own usage.
+/// The maximum number of quota keys in one shard (group of keys) whose usage is counted for the
+/// whole cluster. For further keys, each node counts only its own usage.
 pub const QUOTA_ACCOUNTS_MAX: usize = 4_096;
 
-/// A window of a quota for one key: the seconds from 1970 to its beginning, and the time of the last reset within it.
+/// A window of a quota for one key: the seconds from 1970 to its beginning, and the time of the
+/// last reset within it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct WindowStart(pub u64);
 
 impl WindowStart {
-    /// The number of low bits of a `WindowStart` that hold the time from the beginning of the quota window to its last reset, in units of
-    /// two milliseconds. 31 bits are enough for the longest window. The bits above them hold the window's beginning in seconds since 1970,
-    /// which is enough until the year 2242.
+    /// The number of low bits of a `WindowStart` that hold the time from the beginning of the quota
+    /// window to its last reset, in units of two milliseconds. 31 bits are enough for the longest
+    /// window. The bits above them hold the window's beginning in seconds since 1970, which is
+    /// enough until the year 2242.
     const STARTS_BITS: u32 = 31;
 
     pub fn new(begins: u64) -> Self {
@@ -34,8 +38,9 @@ impl WindowStart {
         self.0 >> Self::STARTS_BITS
     }
 
-    /// Returns the identifier of a quota window that `begins` at this Unix second and was reset `since` later. A later reset gives a larger
-    /// value, so that no node has to know the order of resets.
+    /// Returns the identifier of a quota window that `begins` at this Unix second and was reset
+    /// `since` later. A later reset gives a larger value, so that no node has to know the order of
+    /// resets.
     pub fn after_reset(begins: u64, since: Duration) -> Self {
         let last = (1 << Self::STARTS_BITS) - 1;
         let halves = u64::try_from(since.as_millis() / 2).unwrap_or(last);
@@ -55,8 +60,8 @@ pub struct QuotaAccount {
     window_start: WindowStart,
     /// How much of the quota each member has used, by member id.
     used: SmallMap<u64, u64>,
-    /// The other nodes that store this quota's usage (holders), and (next field) the pairs of a holder and a member whose latest usage that
-    /// holder has not confirmed.
+    /// The other nodes that store this quota's usage (holders), and (next field) the pairs of a
+    /// holder and a member whose latest usage that holder has not confirmed.
     holders: Vec<u64>,
     unconfirmed: Vec<(u64, u64)>,
     /// Whether all nodes have been told that the quota is used up.
@@ -98,7 +103,8 @@ impl QuotaAccount {
         })
     }
 
-    /// Records a member's usage, and returns whether it is new or higher than was known. Usage in an earlier window is ignored.
+    /// Records a member's usage, and returns whether it is new or higher than was known. Usage in
+    /// an earlier window is ignored.
     pub fn record(&mut self, window_start: WindowStart, usage: MemberUsage) -> bool {
         if window_start < self.window_start {
             return false;
@@ -126,7 +132,8 @@ impl QuotaAccount {
         news
     }
 
-    /// Sets the member ids of the nodes that must have a copy of this quota's usage. For a new one, all usage counts as unconfirmed.
+    /// Sets the member ids of the nodes that must have a copy of this quota's usage. For a new one,
+    /// all usage counts as unconfirmed.
     pub fn set_holders(&mut self, holders: &[u64]) {
         if self.holders == holders {
             return;
@@ -143,7 +150,8 @@ impl QuotaAccount {
         self.holders = holders.to_vec();
     }
 
-    /// Returns the quota usage of each member whose latest count the node `holder` has not confirmed yet.
+    /// Returns the quota usage of each member whose latest count the node `holder` has not
+    /// confirmed yet.
     pub fn unconfirmed_by(&self, holder: u64) -> impl Iterator<Item = MemberUsage> {
         let unconfirmed = self
             .unconfirmed
@@ -155,8 +163,8 @@ impl QuotaAccount {
         })
     }
 
-    /// Notes that the node `from`, which stores a copy of this quota's usage, has confirmed a member's count, so that it is not sent there
-    /// again.
+    /// Notes that the node `from`, which stores a copy of this quota's usage, has confirmed a
+    /// member's count, so that it is not sent there again.
     pub fn confirm(&mut self, from: u64, window_start: WindowStart, usage: MemberUsage) {
         if window_start == self.window_start && usage.used >= self.used_by(usage.member) {
             self.unconfirmed
@@ -168,8 +176,8 @@ impl QuotaAccount {
         }
     }
 
-    /// Whether all nodes have to be told that the quota is used up. This is `true` once, until tokens become available
-    /// again.
+    /// Whether all nodes have to be told that the quota is used up. This is `true` once, until
+    /// tokens become available again.
     pub fn becomes_exhausted(&mut self, quota: u64) -> bool {
         let before = self.exhausted;
         let exhausted = self.total() >= quota;
@@ -195,7 +203,8 @@ impl QuotaLedger {
         self.0.get_mut(limit_key)
     }
 
-    /// Returns the account (usage counters) of a quota key and creates it if necessary; `None` if there is no room.
+    /// Returns the account (usage counters) of a quota key and creates it if necessary; `None` if
+    /// there is no room.
     pub fn get_or_open(&mut self, limit_key: LimitKey) -> Option<&mut QuotaAccount> {
         if self.0.len() >= QUOTA_ACCOUNTS_MAX && !self.0.contains_key(&limit_key) {
             return None;

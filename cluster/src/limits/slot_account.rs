@@ -1,15 +1,18 @@
-//! Decides how many requests each node may have in flight for one key of a concurrency limit. This runs on the node that owns the key.
+//! Decides how many requests each node may have in flight for one key of a concurrency limit. This
+//! runs on the node that owns the key.
 //!
-//! While the key stays within its limit, every node may take all slots (places, in the code) that are not known to be taken, so that a
-//! caller can send its requests to any node. Once demand exceeds the limit, the slots are *divided*: each node gets a share according to
-//! its demand, and a slot moves to another node only after its holder has confirmed that it no longer uses it. Delayed messages can then
-//! leave slots unused, but never let usage exceed the sum of the shares.
+//! While the key stays within its limit, every node may take all slots (places, in the code) that
+//! are not known to be taken, so that a caller can send its requests to any node. Once demand
+//! exceeds the limit, the slots are *divided*: each node gets a share according to its demand, and
+//! a slot moves to another node only after its holder has confirmed that it no longer uses it.
+//! Delayed messages can then leave slots unused, but never let usage exceed the sum of the shares.
 //!
-//! The shares add up to the limit, plus up to one slot for each additional node while some slots are unused. The reason is that a node's
-//! share is idle between two of its requests, even while other nodes refuse requests.
+//! The shares add up to the limit, plus up to one slot for each additional node while some slots
+//! are unused. The reason is that a node's share is idle between two of its requests, even while
+//! other nodes refuse requests.
 //!
-//! The slots of an *exact* limit are divided as soon as any is wanted, and the shares add up to the limit. A node without a share takes no
-//! slot.
+//! The slots of an *exact* limit are divided as soon as any is wanted, and the shares add up to the
+//! limit. A node without a share takes no slot.
 
 pub use proto::slots::{ITEMS_MAX, SlotBody, SlotGrant, SlotItem, SlotReport, UNRESTRICTED};
 use std::{
@@ -18,46 +21,52 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A flag in the `limit` field of a node's usage report: the concurrency limit is exact, so each node uses only the slots granted to it.
+/// A flag in the `limit` field of a node's usage report: the concurrency limit is exact, so each
+/// node uses only the slots granted to it.
 pub const EXACT: u32 = 1 << 31;
 
-/// The usage reports and slot grants of a concurrency limit are repeated at this interval, so that lost ones do no harm.
+/// The usage reports and slot grants of a concurrency limit are repeated at this interval, so that
+/// lost ones do no harm.
 pub const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The concurrency slots of a node that is not heard of for this long count as free.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// How long the slots of a concurrency limit key stay divided among nodes after the key last asked for more than its limit.
+/// How long the slots of a concurrency limit key stay divided among nodes after the key last asked
+/// for more than its limit.
 const DIVIDED_FOR: Duration = Duration::from_secs(5);
 
-/// How long a node that takes over a concurrency limit key, whose slots are divided among nodes, waits before it changes their shares. By
-/// then all nodes have reported their shares to it.
+/// How long a node that takes over a concurrency limit key, whose slots are divided among nodes,
+/// waits before it changes their shares. By then all nodes have reported their shares to it.
 const TAKEOVER_WAIT: Duration = Duration::from_millis(700);
 
-/// The slots of a concurrency limit key are divided among nodes once the requests beyond the limit add up to this many seconds for each
-/// node that has some. Nodes count at different instants, so that a sum is often too high for a moment.
+/// The slots of a concurrency limit key are divided among nodes once the requests beyond the limit
+/// add up to this many seconds for each node that has some. Nodes count at different instants, so
+/// that a sum is often too high for a moment.
 const EXCESS_SECONDS_PER_NODE: f64 = 0.2;
 
 /// The time constant, in seconds, with which admitted and refused requests are forgotten.
 const REQUESTS_DECAY_SECONDS: f64 = 0.5;
 
-/// How fast the spare slots handed out above a concurrency limit adapt: this many are added per second for each unused slot, and removed
-/// for each request beyond the limit.
+/// How fast the spare slots handed out above a concurrency limit adapt: this many are added per
+/// second for each unused slot, and removed for each request beyond the limit.
 const SPARE_GAIN: f64 = 2.0;
 
-/// The cap on the elapsed time that one update of a concurrency limit's shares accounts for. A longer gap means that nothing has happened,
-/// or that this node was stalled.
+/// The cap on the elapsed time that one update of a concurrency limit's shares accounts for. A
+/// longer gap means that nothing has happened, or that this node was stalled.
 const STEP_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub struct SlotAccount {
     limit: u32,
     is_exact: bool,
-    /// Each node's reported requests in flight and the concurrency slots granted to it, by member id.
+    /// Each node's reported requests in flight and the concurrency slots granted to it, by member
+    /// id.
     claims: BTreeMap<u64, NodeClaim>,
     opened_at: Instant,
     decided_at: Instant,
-    /// Decaying counts of the requests that all nodes have recently admitted and (next field) refused for this concurrency limit key.
+    /// Decaying counts of the requests that all nodes have recently admitted and (next field)
+    /// refused for this concurrency limit key.
     admitted: f64,
     refused: f64,
     /// The requests beyond the concurrency limit, integrated over time in seconds.
@@ -73,17 +82,19 @@ struct Division {
     spare: f64,
 }
 
-/// What the node that coordinates a concurrency limit key knows of one node's requests in flight and of its share of the slots.
+/// What the node that coordinates a concurrency limit key knows of one node's requests in flight
+/// and of its share of the slots.
 #[derive(Debug, Default)]
 struct NodeClaim {
     report: SlotReport,
     reported_at: Option<Instant>,
     grant: SlotGrant,
     granted_at: Option<Instant>,
-    /// While a concurrency limit's slots are divided among nodes: the most requests that the node can have in flight, whichever grants have
-    /// reached it.
+    /// While a concurrency limit's slots are divided among nodes: the most requests that the node
+    /// can have in flight, whichever grants have reached it.
     reserved: u32,
-    /// Whether the node got its share of the concurrency limit from another owner node of the key, or from this one before a restart.
+    /// Whether the node got its share of the concurrency limit from another owner node of the key,
+    /// or from this one before a restart.
     is_inherited: bool,
 }
 
@@ -102,8 +113,9 @@ impl SlotAccount {
         }
     }
 
-    /// Records a node's report of its requests in flight for this concurrency limit key. `room` is how many more per-node entries may be
-    /// stored. If it is zero, the report of a node that has no entry yet is ignored.
+    /// Records a node's report of its requests in flight for this concurrency limit key. `room` is
+    /// how many more per-node entries may be stored. If it is zero, the report of a node that has
+    /// no entry yet is ignored.
     pub fn record(&mut self, node: u64, report: SlotReport, room: &mut usize, now: Instant) {
         let Some(claim) = claim_of(&mut self.claims, node, room) else {
             return;
@@ -119,7 +131,8 @@ impl SlotAccount {
             claim.reserved = claim.reserved.max(report.grant.share);
         }
         claim.is_inherited = is_inherited;
-        // Grants with the same number only lower the share, so none that is still on its way allows more than the one in force.
+        // Grants with the same number only lower the share, so none that is still on its way allows
+        // more than the one in force.
         if report.grant.is_divided
             && claim.grant.is_divided
             && report.grant.number == claim.grant.number
@@ -136,8 +149,8 @@ impl SlotAccount {
         self.refused += f64::from(report.refused);
     }
 
-    /// Computes how many concurrency slots of this key each node may use, and returns the grants to send, by member id. `members` are the
-    /// nodes that share the limit, this one included.
+    /// Computes how many concurrency slots of this key each node may use, and returns the grants to
+    /// send, by member id. `members` are the nodes that share the limit, this one included.
     pub fn decide(
         &mut self,
         members: &BTreeSet<u64>,
@@ -187,7 +200,8 @@ impl SlotAccount {
             .collect()
     }
 
-    /// Returns the number of requests in flight for this concurrency limit key, summed over the reports of all nodes.
+    /// Returns the number of requests in flight for this concurrency limit key, summed over the
+    /// reports of all nodes.
     pub fn held(&self) -> u64 {
         self.sum(|claim| claim.report.held)
     }
@@ -212,12 +226,14 @@ impl SlotAccount {
         self.claims.len()
     }
 
-    /// Whether the slots granted to nodes for this concurrency limit key may change with time alone, without a new usage report.
+    /// Whether the slots granted to nodes for this concurrency limit key may change with time
+    /// alone, without a new usage report.
     pub fn is_changing(&self) -> bool {
         self.is_divided() || self.excess > 0.0
     }
 
-    /// Whether no node reports usage of the concurrency limit key, and no node has a restricted share of its slots.
+    /// Whether no node reports usage of the concurrency limit key, and no node has a restricted
+    /// share of its slots.
     pub fn is_idle(&self) -> bool {
         self.claims
             .values()
@@ -244,7 +260,8 @@ impl SlotAccount {
         }
     }
 
-    /// Begins, prolongs or ends the division of a concurrency limit's slots among nodes, and adjusts the number of spare slots.
+    /// Begins, prolongs or ends the division of a concurrency limit's slots among nodes, and
+    /// adjusts the number of spare slots.
     fn follow_demand(&mut self, nodes: usize, now: Instant) {
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.decided_at, now));
         let step = elapsed.min(STEP_MAX).as_secs_f64();
@@ -288,8 +305,9 @@ impl SlotAccount {
         }
     }
 
-    /// Grants no concurrency slots to the nodes that have no share. While the limit key moves to a new owner node, a node that has just
-    /// started would otherwise take slots that the others still have.
+    /// Grants no concurrency slots to the nodes that have no share. While the limit key moves to a
+    /// new owner node, a node that has just started would otherwise take slots that the others
+    /// still have.
     fn stop_nodes_without_share(&mut self, now: Instant) -> Vec<(u64, SlotGrant)> {
         let without_share = self
             .claims
@@ -300,11 +318,12 @@ impl SlotAccount {
             .collect()
     }
 
-    /// Returns each node's next share of a concurrency limit: its fair part of the slots in `slots`, as far as other nodes have given them
-    /// up.
+    /// Returns each node's next share of a concurrency limit: its fair part of the slots in
+    /// `slots`, as far as other nodes have given them up.
     fn divided_shares(&self, slots: u64) -> Vec<u32> {
         let claims: Vec<&NodeClaim> = self.claims.values().collect();
-        // Places that cannot be divided evenly stay where they are. Those of an exact limit go round, because no node has a spare one.
+        // Places that cannot be divided evenly stay where they are. Those of an exact limit go
+        // round, because no node has a spare one.
         let mut order: Vec<usize> = (0..claims.len()).collect();
         if self.is_exact {
             order.rotate_left(
@@ -343,8 +362,8 @@ impl SlotAccount {
 }
 
 impl NodeClaim {
-    /// Sets how many concurrency slots the node may use, and returns the grant message if it has to be sent: because it has changed, or is
-    /// due to be repeated.
+    /// Sets how many concurrency slots the node may use, and returns the grant message if it has to
+    /// be sent: because it has changed, or is due to be repeated.
     fn grant(&mut self, share: u32, is_divided: bool, now: Instant) -> Option<SlotGrant> {
         let before = self.grant;
         let is_raised = share > before.share || is_divided != before.is_divided;
@@ -379,8 +398,9 @@ fn claim_of<'a>(
     Some(claims.entry(node).or_default())
 }
 
-/// Returns how many concurrency slots a node may use while they are not divided among nodes. It is one more than is known to be free, and
-/// at least one, because the caller may have ended a request at another node just now.
+/// Returns how many concurrency slots a node may use while they are not divided among nodes. It is
+/// one more than is known to be free, and at least one, because the caller may have ended a request
+/// at another node just now.
 fn open_share(limit: u32, held_elsewhere: u64) -> u32 {
     let share = (u64::from(limit) + 1).saturating_sub(held_elsewhere).max(1);
     if share < u64::from(limit) {
@@ -390,8 +410,9 @@ fn open_share(limit: u32, held_elsewhere: u64) -> u32 {
     }
 }
 
-/// Distributes `slots` slots of a concurrency limit over the nodes' `shares`. Raises the lowest shares first, each up to its `most`, and
-/// among equal ones those that come first in `order`. Returns the slots that are left.
+/// Distributes `slots` slots of a concurrency limit over the nodes' `shares`. Raises the lowest
+/// shares first, each up to its `most`, and among equal ones those that come first in `order`.
+/// Returns the slots that are left.
 fn fill_evenly(
     shares: &mut [u32],
     order: &[usize],

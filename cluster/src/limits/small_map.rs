@@ -1,4 +1,5 @@
-//! A sorted map for a few entries that reserves no additional memory. A node may have a hundred thousand of them.
+//! A sorted map for a few entries that reserves no additional memory. A node may have a hundred
+//! thousand of them.
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct SmallMap<K, V>(Vec<(K, V)>);

@@ -1,4 +1,5 @@
-//! Accepts and authenticates connections from peers, and dispatches each to the long-lived link or the RPC that it was opened for.
+//! Accepts and authenticates connections from peers, and dispatches each to the long-lived link or
+//! the RPC that it was opened for.
 
 use super::{
     PeersInner,
@@ -40,7 +41,8 @@ use tonic::{Request, Response, Status, Streaming, transport::Server};
 /// The delay after a failed accept, which nearly always means too many open files.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 
-/// The maximum number of HTTP/2 streams on a connection without a certificate. A member's connection may have [`exchange::OPEN_MAX`].
+/// The maximum number of HTTP/2 streams on a connection without a certificate. A member's
+/// connection may have [`exchange::OPEN_MAX`].
 const STREAMS_MAX: u32 = 16;
 
 const STREAM_WINDOW: u32 = 512 << 10;
@@ -139,8 +141,8 @@ async fn handle_connection(
         .http2_max_header_list_size(8 << 10)
         .http2_max_pending_accept_reset_streams(Some(streams_max as usize))
         .http2_max_local_error_reset_streams(Some(streams_max as usize));
-    // tonic would end the server, and with it this connection, as soon as no further connection can arrive. The stream
-    // therefore never ends.
+    // tonic would end the server, and with it this connection, as soon as no further connection can
+    // arrive. The stream therefore never ends.
     let incoming =
         stream::once(async { Ok::<_, Infallible>(closable) }).chain(stream::once(pending()));
     let unused = async {
@@ -184,7 +186,8 @@ struct PeerService {
     identity: Option<PeerIdentity>,
     from: SocketAddr,
     links: mpsc::Sender<(Streaming<RawFrame>, Arc<LinkState>)>,
-    /// Notified whenever the peer opens an exchange (a stream for large messages), which restarts the connection's idle timeout.
+    /// Notified whenever the peer opens an exchange (a stream for large messages), which restarts
+    /// the connection's idle timeout.
     exchanged: Arc<Notify>,
 }
 

@@ -1,5 +1,5 @@
-//! A connection that can be closed from outside. tonic moves connections into tasks of its own, but their owner has to
-//! be able to close them and to know when they have closed.
+//! A connection that can be closed from outside. tonic moves connections into tasks of its own, but
+//! their owner has to be able to close them and to know when they have closed.
 
 use crate::{BoxStream, peer_authenticator::is_peer_untrusted};
 use http::Uri;
@@ -30,8 +30,8 @@ pub(super) struct ClosableStream {
     outcome: Arc<StreamOutcome>,
 }
 
-/// What was observed on a peer connection, because tonic's errors say too little: whether any data arrived, and whether the peer rejected
-/// this node's certificate.
+/// What was observed on a peer connection, because tonic's errors say too little: whether any data
+/// arrived, and whether the peer rejected this node's certificate.
 #[derive(Default)]
 struct StreamOutcome {
     has_received: AtomicBool,
@@ -88,8 +88,8 @@ impl StreamHandle {
         let _ = (&mut self.gone).await;
     }
 
-    /// Why the peer rejected this node's certificate. TLS 1.3 reports that by an alert instead of the first response,
-    /// and tonic's error hardly mentions it.
+    /// Why the peer rejected this node's certificate. TLS 1.3 reports that by an alert instead of
+    /// the first response, and tonic's error hardly mentions it.
     pub(super) fn distrust(&self) -> Option<&str> {
         self.outcome.distrust.get().map(String::as_str)
     }
@@ -132,7 +132,8 @@ impl AsyncRead for ClosableStream {
 }
 
 impl AsyncWrite for ClosableStream {
-    // Each function checks whether the connection is closed: a task that is blocked in a write does not read.
+    // Each function checks whether the connection is closed: a task that is blocked in a write does
+    // not read.
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,8 +1,8 @@
-//! Limits the number of connections on the cluster port that carry no established peer link yet. Any host that reaches the port can open
-//! such connections.
+//! Limits the number of connections on the cluster port that carry no established peer link yet.
+//! Any host that reaches the port can open such connections.
 //!
-//! Each connection is counted in its current stage of setup. The stages have separate limits, so that connections that never complete a
-//! handshake cannot displace those with a certificate.
+//! Each connection is counted in its current stage of setup. The stages have separate limits, so
+//! that connections that never complete a handshake cannot displace those with a certificate.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -12,8 +12,8 @@ pub struct ConnectionLimits {
     pub handshaking: usize,
     /// The limit on peer connections from one address that have not been authenticated yet.
     pub handshaking_per_address: usize,
-    /// The limits on peer connections without a certificate, which may only request one (enrol): in total, and (next field) per address, so
-    /// that one address cannot take all slots.
+    /// The limits on peer connections without a certificate, which may only request one (enrol): in
+    /// total, and (next field) per address, so that one address cannot take all slots.
     pub anonymous: usize,
     pub anonymous_per_address: usize,
     /// The limit on connections with a certificate but without a link, for each node name.
@@ -45,8 +45,9 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Counts a peer connection in a stage of its setup, such as the handshake, and returns whether there was room for it. Each `true` must
-    /// be followed by a [`ConnectionLimiter::leave`] with the same stage.
+    /// Counts a peer connection in a stage of its setup, such as the handshake, and returns whether
+    /// there was room for it. Each `true` must be followed by a [`ConnectionLimiter::leave`] with
+    /// the same stage.
     pub(super) fn enter(&mut self, stage: &ConnectionStage) -> bool {
         match stage {
             ConnectionStage::Handshaking(ip) => {
@@ -91,7 +92,8 @@ fn enter<K: Ord + Clone>(counts: &mut BTreeMap<K, usize>, key: &K, max: usize) -
     true
 }
 
-/// Lowers the number of connections for a key. Entries at zero are removed, so that the maps do not grow.
+/// Lowers the number of connections for a key. Entries at zero are removed, so that the maps do not
+/// grow.
 fn leave<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
     match counts.get_mut(key) {
         Some(open) if *open > 1 => *open -= 1,

@@ -21,7 +21,8 @@ pub struct PeerCounters {
     pub implausible_beats: AtomicU64,
     /// Reads that were delayed because the peer sent too fast.
     pub throttled: AtomicU64,
-    /// Peer connections that were closed at once because too many were in the same stage of setup, such as the handshake.
+    /// Peer connections that were closed at once because too many were in the same stage of setup,
+    /// such as the handshake.
     pub rejected_connections: AtomicU64,
     /// Connections that ended before the peer was identified.
     pub unfinished_handshakes: AtomicU64,

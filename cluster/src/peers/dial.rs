@@ -1,4 +1,5 @@
-//! Connects to cluster peers and seed addresses for as long as links to them are wanted, and makes one-off RPCs to peers.
+//! Connects to cluster peers and seed addresses for as long as links to them are wanted, and makes
+//! one-off RPCs to peers.
 
 use super::{
     AskReply, AskRequest, EnrolReply, EnrolRequest, FailedLink, PeersInner, WantedLinks,
@@ -44,13 +45,15 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// How long this node waits before it first dials a peer whose name sorts before its own, so that the peer can dial first.
+/// How long this node waits before it first dials a peer whose name sorts before its own, so that
+/// the peer can dial first.
 const HEAD_START: Duration = Duration::from_millis(300);
 
 /// How often to check for links that are no longer wanted.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The time limit for a node's request for its certificate. The peer that receives the request may have to forward it.
+/// The time limit for a node's request for its certificate. The peer that receives the request may
+/// have to forward it.
 const ENROL: Duration = Duration::from_secs(20);
 
 const HANGS_UP: &str =
@@ -157,8 +160,8 @@ impl WantedLinks {
     }
 }
 
-/// Closes dialed links that have been unwanted for a while. A node without any targets does not know yet which links it wants, and closes
-/// none.
+/// Closes dialed links that have been unwanted for a while. A node without any targets does not
+/// know yet which links it wants, and closes none.
 fn close_unwanted(inner: &PeersInner, since: &mut BTreeMap<Arc<str>, Instant>) {
     let now = inner.world.now();
     let wanted = inner.wanted.borrow();
@@ -190,7 +193,8 @@ async fn pursue(inner: Arc<PeersInner>, goal: DialGoal) -> DialGoal {
     goal
 }
 
-/// Dials the peer `name` whenever there is no link to it, with backoff, until that peer is no longer wanted.
+/// Dials the peer `name` whenever there is no link to it, with backoff, until that peer is no
+/// longer wanted.
 async fn pursue_target(inner: &Arc<PeersInner>, name: &Arc<str>) {
     let (mut wanted, mut changes) = (inner.wanted.subscribe(), inner.changes.subscribe());
     let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
@@ -225,13 +229,14 @@ async fn pursue_target(inner: &Arc<PeersInner>, name: &Arc<str>) {
     }
 }
 
-/// Dials a seed address until it has been linked once after each call of `dial_seeds`, and again when this node has no link left.
+/// Dials a seed address until it has been linked once after each call of `dial_seeds`, and again
+/// when this node has no link left.
 async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
     let (mut wanted, mut changes) = (inner.wanted.subscribe(), inner.changes.subscribe());
     let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
     let mut linked_in = 0;
-    // The last round in which the seed was this node itself. A shared address may lead to another node in the next
-    // round.
+    // The last round in which the seed was this node itself. A shared address may lead to another
+    // node in the next round.
     let mut itself_in = 0;
     loop {
         let (still, round) = {
@@ -388,7 +393,8 @@ async fn dial_once(
             Reason::Name,
             format_args!("expected {expected} at this address and found {node}"),
         );
-        // A node that has taken over the address of a dead member finds itself there, which is no second node of its name.
+        // A node that has taken over the address of a dead member finds itself there, which is no
+        // second node of its name.
         return refused(
             inner,
             true,
@@ -447,7 +453,8 @@ fn refused(
     LinkOutcome::Refused(refused.reason)
 }
 
-/// Converts the status of a failed gRPC call into the peer's refusal. Returns `None` if the peer was not reached.
+/// Converts the status of a failed gRPC call into the peer's refusal. Returns `None` if the peer
+/// was not reached.
 fn said_no(status: &Status, handle: Option<&StreamHandle>) -> Option<Refusal> {
     if let Some(distrust) = handle.and_then(StreamHandle::distrust) {
         return Some(refusal(Reason::Untrusted, distrust));
@@ -556,8 +563,9 @@ pub(super) async fn pass_on(
         .unwrap_or(Err(PeerCallError::TimedOut))
 }
 
-/// Sends a token and a signing request to the member at `address`, for a node without a certificate. `authenticator` verifies that it is a
-/// member, by the hash of the cluster's CA in the token.
+/// Sends a token and a signing request to the member at `address`, for a node without a
+/// certificate. `authenticator` verifies that it is a member, by the hash of the cluster's CA in
+/// the token.
 pub async fn enrol(
     world: &dyn World,
     authenticator: &dyn PeerAuthenticator,
@@ -591,7 +599,8 @@ async fn request_certificate(
     )
 }
 
-/// Turns a refusal in the reply to a request for a node certificate into an error, whose message is safe to print.
+/// Turns a refusal in the reply to a request for a node certificate into an error, whose message is
+/// safe to print.
 pub(super) fn check_enrol_reply(mut reply: EnrolReply) -> Result<EnrolReply, PeerCallError> {
     match reply.refusal.take() {
         Some(no) => Err(PeerCallError::Refused(refusal(no.reason(), no.message))),
@@ -599,8 +608,8 @@ pub(super) fn check_enrol_reply(mut reply: EnrolReply) -> Result<EnrolReply, Pee
     }
 }
 
-/// Returns the link's connection if this node dialed it, and otherwise a new one: calls are only possible from the
-/// dialing side to the other.
+/// Returns the link's connection if this node dialed it, and otherwise a new one: calls are only
+/// possible from the dialing side to the other.
 async fn client(
     inner: &PeersInner,
     to: &str,

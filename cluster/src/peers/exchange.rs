@@ -1,8 +1,9 @@
-//! Exchanges: streams for large messages between peers. They use a separate connection, so that a large message never delays the frames of
-//! the long-lived peer link.
+//! Exchanges: streams for large messages between peers. They use a separate connection, so that a
+//! large message never delays the frames of the long-lived peer link.
 //!
-//! An exchange is one stream in both directions. A message is cut into frames, each of which begins with a byte that says whether more
-//! follow. Dropping either end ends the exchange, which the other end notices.
+//! An exchange is one stream in both directions. A message is cut into frames, each of which begins
+//! with a byte that says whether more follow. Dropping either end ends the exchange, which the
+//! other end notices.
 
 use super::closable_stream::StreamHandle;
 use crate::BoxFuture;
@@ -16,7 +17,8 @@ use std::task::Poll;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming, transport::Channel};
 
-/// The maximum number of exchanges (bidirectional streams for large messages) open on one peer connection. Further ones wait.
+/// The maximum number of exchanges (bidirectional streams for large messages) open on one peer
+/// connection. Further ones wait.
 pub(super) const OPEN_MAX: u32 = 1024;
 
 /// The most bytes of a message in one frame. Other exchanges have their turn between frames.
@@ -27,7 +29,8 @@ const LAST: u8 = 0;
 
 pub(super) type ReplyFrames = BoxStream<'static, Result<RawFrame, Status>>;
 
-/// A dedicated connection to a peer for exchanges, which are bidirectional streams for large messages. Dropping it ends them.
+/// A dedicated connection to a peer for exchanges, which are bidirectional streams for large
+/// messages. Dropping it ends them.
 pub struct ExchangeConnection {
     client: PeerClient<Channel>,
     _handle: StreamHandle,
@@ -46,8 +49,9 @@ impl ExchangeConnection {
         }
     }
 
-    /// Opens an exchange (a bidirectional message stream) with the peer, and sends the short message `first`. Returns `None` if the
-    /// connection has ended, or if the peer's release has no exchanges.
+    /// Opens an exchange (a bidirectional message stream) with the peer, and sends the short
+    /// message `first`. Returns `None` if the connection has ended, or if the peer's release has no
+    /// exchanges.
     pub async fn open(&self, first: &[u8]) -> Option<Exchange> {
         let (outgoing, mut frames) = mpsc::channel(1);
         outgoing.try_send(piece(LAST, first)).ok()?;
@@ -63,8 +67,8 @@ impl ExchangeConnection {
 }
 
 impl Exchange {
-    /// Accepts an exchange that a peer has opened, and returns the frames that `converse` sends. `converse` runs while the frames are
-    /// polled, and so ends with the stream.
+    /// Accepts an exchange that a peer has opened, and returns the frames that `converse` sends.
+    /// `converse` runs while the frames are polled, and so ends with the stream.
     pub(super) fn accept(
         incoming: Streaming<RawFrame>,
         converse: impl FnOnce(Self) -> BoxFuture<'static, ()>,
@@ -102,7 +106,8 @@ impl Exchange {
         }
     }
 
-    /// Receives the peer's next message. Returns `None` if the exchange has ended, or if the message is longer than `bytes_max`.
+    /// Receives the peer's next message. Returns `None` if the exchange has ended, or if the
+    /// message is longer than `bytes_max`.
     pub async fn receive(&mut self, bytes_max: usize) -> Option<Bytes> {
         let mut message = BytesMut::new();
         loop {
@@ -117,7 +122,8 @@ impl Exchange {
         }
     }
 
-    /// Waits until the peer has closed this message stream, and so has read all that it wants of what was sent.
+    /// Waits until the peer has closed this message stream, and so has read all that it wants of
+    /// what was sent.
     pub async fn finish(self) {
         let Self {
             outgoing,

@@ -34,7 +34,8 @@ impl FrameReceiver {
         }
     }
 
-    /// Returns the next frame of a known kind. The future may be dropped while it waits, without losing a frame.
+    /// Returns the next frame of a known kind. The future may be dropped while it waits, without
+    /// losing a frame.
     pub(super) async fn next_frame(
         &mut self,
         inner: &PeersInner,

@@ -1,4 +1,5 @@
-//! Entry points for fuzzing the code that validates a peer's handshake frame, and the code that evaluates its heartbeats.
+//! Entry points for fuzzing the code that validates a peer's handshake frame, and the code that
+//! evaluates its heartbeats.
 
 use super::{
     EnrolReply, LocalPeer, PeerCallError, dial,
@@ -17,7 +18,8 @@ pub fn greeting(me: &LocalPeer, them: &str, dial: u64) -> Hello {
     hello::greeting(me, them, dial)
 }
 
-/// Validates the hello, the first frame of a peer link, and returns the peer's details or the refusal. Exposed for fuzzers.
+/// Validates the hello, the first frame of a peer link, and returns the peer's details or the
+/// refusal. Exposed for fuzzers.
 pub fn check_hello(
     me: &LocalPeer,
     identity: &PeerIdentity,
@@ -26,17 +28,20 @@ pub fn check_hello(
     hello::check_hello(me, identity, hello)
 }
 
-/// Adds the addresses of members of the peer's region to a hello, the first frame of a peer link. Exposed for fuzzers.
+/// Adds the addresses of members of the peer's region to a hello, the first frame of a peer link.
+/// Exposed for fuzzers.
 pub fn introducing(hello: Hello, members: &[SocketAddr]) -> Hello {
     hello::introducing(hello, members)
 }
 
-/// Returns the member addresses in a peer's hello (handshake frame) that a node would dial. Exposed for fuzzers.
+/// Returns the member addresses in a peer's hello (handshake frame) that a node would dial. Exposed
+/// for fuzzers.
 pub fn introduced(hello: &Hello) -> Vec<SocketAddr> {
     hello::introduced(hello).collect()
 }
 
-/// Turns a refusal in the reply to a request for a node certificate into an error. Exposed for fuzzers.
+/// Turns a refusal in the reply to a request for a node certificate into an error. Exposed for
+/// fuzzers.
 pub fn check_enrol_reply(reply: EnrolReply) -> Result<EnrolReply, PeerCallError> {
     dial::check_enrol_reply(reply)
 }

@@ -13,7 +13,8 @@ mod tests;
 /// The maximum length of the name of a node, a region or a zone: that of a DNS label.
 pub const NAME_MAX: usize = 63;
 
-/// What a peer has said about itself in the handshake of a link, once this node has accepted that handshake.
+/// What a peer has said about itself in the handshake of a link, once this node has accepted that
+/// handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerInfo {
     pub node: Arc<str>,
@@ -27,7 +28,8 @@ pub struct PeerInfo {
     pub protocol: u32,
 }
 
-/// The details of a peer link that either side has refused: the peer, the reason, and a message for the operators of both nodes.
+/// The details of a peer link that either side has refused: the peer, the reason, and a message for
+/// the operators of both nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkRefusal {
     /// Whether this node refused the link; otherwise the peer did.
@@ -41,10 +43,12 @@ pub struct LinkRefusal {
     pub side: Option<Side>,
 }
 
-/// The maximum number of addresses of other members that a hello (handshake frame) gives the peer to dial.
+/// The maximum number of addresses of other members that a hello (handshake frame) gives the peer
+/// to dial.
 pub(super) const INTRODUCED_MAX: usize = 3;
 
-/// Builds the hello, the first frame of a link, for the peer `them`. `dial` is 0 if the peer has dialed.
+/// Builds the hello, the first frame of a link, for the peer `them`. `dial` is 0 if the peer has
+/// dialed.
 pub(super) fn greeting(me: &LocalPeer, them: &str, dial: u64) -> Hello {
     Hello {
         cluster: me.cluster.to_string(),
@@ -75,7 +79,8 @@ pub(super) fn introducing(hello: Hello, members: &[SocketAddr]) -> Hello {
     }
 }
 
-/// Returns the addresses of other members that a peer's hello (handshake frame) offers for dialing, except those that cannot be dialed.
+/// Returns the addresses of other members that a peer's hello (handshake frame) offers for dialing,
+/// except those that cannot be dialed.
 pub(super) fn introduced(hello: &Hello) -> impl Iterator<Item = SocketAddr> + '_ {
     hello
         .introduced
@@ -99,8 +104,8 @@ pub fn is_name(name: &str) -> bool {
     name.len() <= NAME_MAX && name.split('.').all(label)
 }
 
-/// Returns the fingerprint of the cluster secrets that the peer `them` proves to use in its hello (handshake frame); `None` if this node
-/// does not hold those secrets.
+/// Returns the fingerprint of the cluster secrets that the peer `them` proves to use in its hello
+/// (handshake frame); `None` if this node does not hold those secrets.
 pub(super) fn matching_fingerprint(
     me: &LocalPeer,
     them: &str,
@@ -112,8 +117,8 @@ pub(super) fn matching_fingerprint(
         .copied()
 }
 
-/// Validates a peer's hello (handshake frame), and returns the peer's details or the refusal. Does not check whether there is a link to the
-/// peer already.
+/// Validates a peer's hello (handshake frame), and returns the peer's details or the refusal. Does
+/// not check whether there is a link to the peer already.
 pub(super) fn check_hello(
     me: &LocalPeer,
     identity: &PeerIdentity,
@@ -283,7 +288,8 @@ fn reachable(address: &SocketAddr) -> bool {
     address.port() != 0 && !ip.is_unspecified() && !ip.is_multicast()
 }
 
-/// Makes text from a peer safe to print in a log line: it contains no control characters and is limited in length.
+/// Makes text from a peer safe to print in a log line: it contains no control characters and is
+/// limited in length.
 pub(super) fn printable(written: &str) -> impl fmt::Display {
     const CHARACTERS_MAX: usize = 240;
     let clean = |c: char| {

@@ -1,5 +1,5 @@
-//! A handle to an established peer link, with which the rest of the node queues frames, closes the link and reads its status.
-//! `link_session.rs` runs the link.
+//! A handle to an established peer link, with which the rest of the node queues frames, closes the
+//! link and reads its status. `link_session.rs` runs the link.
 
 use super::{
     LinkStatus,

@@ -1,7 +1,8 @@
 //! Requests from the side of a link that was dialed to the side that dialed.
 //!
-//! gRPC calls go only from the dialing side to the other, and a firewall may refuse a connection in the opposite direction. So the request
-//! is a frame of the link, and the dialing side sends the reply in a call of its own, where a long reply delays no other frame.
+//! gRPC calls go only from the dialing side to the other, and a firewall may refuse a connection in
+//! the opposite direction. So the request is a frame of the link, and the dialing side sends the
+//! reply in a call of its own, where a long reply delays no other frame.
 
 use super::{PeerCallError, PeersInner, hello::printable, link::Link};
 use crate::{lock, peer_authenticator::PeerIdentity};
@@ -105,7 +106,8 @@ pub(super) async fn answer(
     .await;
 }
 
-/// Reads a reply and hands it to the request that waits for it. Returns `None` if there is none, or if the reply is not whole.
+/// Reads a reply and hands it to the request that waits for it. Returns `None` if there is none, or
+/// if the reply is not whole.
 pub(super) async fn receive_answer(
     inner: &PeersInner,
     from: &str,

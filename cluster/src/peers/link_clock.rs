@@ -1,9 +1,11 @@
-//! Evaluates the heartbeats of a peer link to find whether the peer is alive, the round-trip time, and the offset of its wall clock.
+//! Evaluates the heartbeats of a peer link to find whether the peer is alive, the round-trip time,
+//! and the offset of its wall clock.
 //!
-//! The round trip is measured with monotonic clocks, each read by its own node only, so that setting a wall clock does
-//! not affect it. The offset of the wall clocks comes from the beat with the shortest round trip of the last few, as in
-//! NTP: a delay makes the offset wrong by up to the same amount. A link to a failed node is reported as silent after one second, and closed
-//! after five.
+//! The round trip is measured with monotonic clocks, each read by its own node only, so that
+//! setting a wall clock does not affect it. The offset of the wall clocks comes from the beat with
+//! the shortest round trip of the last few, as in NTP: a delay makes the offset wrong by up to the
+//! same amount. A link to a failed node is reported as silent after one second, and closed after
+//! five.
 
 use config::unix_time;
 use proto::frame::Beat;
@@ -19,7 +21,8 @@ const SAMPLES: usize = 8;
 pub(super) struct LinkClock {
     began: Instant,
     heard: Instant,
-    /// The peer's send time ([`Beat::sent`]) of the last received heartbeat, and when that heartbeat arrived.
+    /// The peer's send time ([`Beat::sent`]) of the last received heartbeat, and when that
+    /// heartbeat arrived.
     last: Option<(u64, Instant)>,
     samples: VecDeque<ClockSample>,
 }
@@ -27,14 +30,17 @@ pub(super) struct LinkClock {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ClockSample {
     round_trip: Duration,
-    /// The offset of the peer's wall clock, in microseconds; positive if it is ahead of this node's.
+    /// The offset of the peer's wall clock, in microseconds; positive if it is ahead of this
+    /// node's.
     offset: i64,
 }
 
-/// How long a peer link may receive no frame before the peer counts as silent, and before the link is closed.
+/// How long a peer link may receive no frame before the peer counts as silent, and before the link
+/// is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SilenceTimeouts {
-    /// After this time without a frame from the peer, it counts as silent, and nothing should wait for its replies.
+    /// After this time without a frame from the peer, it counts as silent, and nothing should wait
+    /// for its replies.
     pub silent: Duration,
     /// After this time without a frame from the peer, the link is closed.
     pub dead: Duration,
@@ -75,8 +81,8 @@ impl LinkClock {
         self.heard = now;
     }
 
-    /// Takes a sample of round-trip time and clock offset from a received heartbeat. Returns `false`, and takes none, if the heartbeat
-    /// echoes a time that this node cannot have sent.
+    /// Takes a sample of round-trip time and clock offset from a received heartbeat. Returns
+    /// `false`, and takes none, if the heartbeat echoes a time that this node cannot have sent.
     pub(super) fn record_beat(&mut self, beat: &Beat, now: Instant, wall: SystemTime) -> bool {
         self.last = Some((beat.sent, now));
         if beat.echo == 0 {
@@ -126,8 +132,8 @@ impl LinkClock {
         self.best().map(|sample| sample.round_trip)
     }
 
-    /// How many microseconds the peer's wall clock is ahead of this node's, with an error of at most half the round
-    /// trip.
+    /// How many microseconds the peer's wall clock is ahead of this node's, with an error of at
+    /// most half the round trip.
     pub(super) fn offset_micros(&self) -> Option<i64> {
         self.best().map(|sample| sample.offset)
     }
@@ -140,7 +146,8 @@ impl LinkClock {
             .min_by_key(|sample| sample.round_trip)
     }
 
-    /// Returns the microseconds since the peer link began, plus one: zero means "none" in a heartbeat.
+    /// Returns the microseconds since the peer link began, plus one: zero means "none" in a
+    /// heartbeat.
     fn reading(&self, now: Instant) -> u64 {
         micros(now.saturating_duration_since(self.began)).saturating_add(1)
     }
@@ -178,8 +185,9 @@ mod tests {
         UNIX_EPOCH + ms(unix_ms)
     }
 
-    /// Exchanges heartbeats between the clocks at both ends of a peer link, and returns the first clock. Each round gives the delays there
-    /// and back in milliseconds. The second end's wall clock is ahead by `ahead_ms`.
+    /// Exchanges heartbeats between the clocks at both ends of a peer link, and returns the first
+    /// clock. Each round gives the delays there and back in milliseconds. The second end's wall
+    /// clock is ahead by `ahead_ms`.
     fn exchange(rounds: &[(u64, u64)], ahead_ms: u64) -> LinkClock {
         let start = Instant::now();
         let (mut near, mut far) = (LinkClock::new(start), LinkClock::new(start + ms(77)));
@@ -202,7 +210,8 @@ mod tests {
         for (rounds, ahead, round_trip, offset) in [
             (&[(10, 10)][..], 0, 20, 0),
             (&[(10, 10)], 250, 20, 250_000),
-            // If one direction takes longer than the other, the offset is wrong by half of the difference.
+            // If one direction takes longer than the other, the offset is wrong by half of the
+            // difference.
             (&[(30, 10)], 250, 40, 260_000),
             // Single delays do not count.
             (&[(10, 10), (500, 10), (10, 300)], 250, 20, 250_000),

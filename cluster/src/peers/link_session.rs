@@ -1,8 +1,9 @@
 //! Runs one link (the long-lived stream to a cluster peer) from its handshake until it closes.
 //!
-//! The dialing side sends its hello (handshake frame) first. Each side validates the other's hello. If it refuses the link, the refusal is
-//! the last frame that it sends. The accepting side considers the link established when it receives a frame after its own hello: by then
-//! both sides have accepted.
+//! The dialing side sends its hello (handshake frame) first. Each side validates the other's hello.
+//! If it refuses the link, the refusal is the last frame that it sends. The accepting side
+//! considers the link established when it receives a frame after its own hello: by then both sides
+//! have accepted.
 
 use super::{
     PeersInner,
@@ -34,13 +35,15 @@ use tokio::{
 };
 use tonic::transport::Channel;
 
-/// This node's end of a link to an authenticated peer. It runs the link from the handshake until the link ends.
+/// This node's end of a link to an authenticated peer. It runs the link from the handshake until
+/// the link ends.
 pub(super) struct LinkSession {
     pub(super) inner: Arc<PeersInner>,
     pub(super) identity: PeerIdentity,
     pub(super) address: SocketAddr,
     pub(super) state: Arc<LinkState>,
-    /// The number of the dial attempt, and the gRPC client for calls to the peer; set only if this node dialed.
+    /// The number of the dial attempt, and the gRPC client for calls to the peer; set only if this
+    /// node dialed.
     pub(super) dialed: Option<(u64, PeerClient<Channel>)>,
     pub(super) receiver: FrameReceiver,
     /// The tasks that answer requests which have come as frames.
@@ -123,7 +126,8 @@ impl LinkSession {
         }
     }
 
-    /// Returns the next frame during the handshake. A refusal is reported here, because no established link ends by it.
+    /// Returns the next frame during the handshake. A refusal is reported here, because no
+    /// established link ends by it.
     async fn first_frame(&mut self) -> Result<Frame, LinkFailure> {
         match self.receiver.next_frame(&self.inner, &self.state).await {
             Ok(Frame::Refusal(refusal)) => {
@@ -327,7 +331,8 @@ impl LinkSession {
         }
     }
 
-    /// Delivers the frames that still arrive on a peer link after another link to the same peer has replaced it.
+    /// Delivers the frames that still arrive on a peer link after another link to the same peer has
+    /// replaced it.
     async fn finish_replaced(&mut self, link: &Link) {
         self.state.end(None);
         let listening = async {
@@ -397,7 +402,8 @@ impl LinkSession {
         self.drain().await;
     }
 
-    /// Closes the sending side of the link, and gives its last frame a moment to reach the peer. Incoming frames are ignored.
+    /// Closes the sending side of the link, and gives its last frame a moment to reach the peer.
+    /// Incoming frames are ignored.
     async fn drain(&mut self) {
         self.state.end(None);
         let drained = async {

@@ -1,4 +1,5 @@
-//! The state shared by the sending and receiving halves of a peer link, and the link's stream of outgoing frames.
+//! The state shared by the sending and receiving halves of a peer link, and the link's stream of
+//! outgoing frames.
 
 use super::{
     PeersInner,
@@ -53,7 +54,8 @@ impl LinkState {
         put != PutResult::Full
     }
 
-    /// Ends the stream of outgoing frames of a peer link. If `last` has a refusal, that is queued first.
+    /// Ends the stream of outgoing frames of a peer link. If `last` has a refusal, that is queued
+    /// first.
     pub(super) fn end(&self, last: Option<Refusal>) {
         self.change(|outbox| {
             if let Some(refusal) = last {
@@ -117,7 +119,8 @@ impl LinkTraffic {
     }
 }
 
-/// The stream of frames that the connection sends. It takes a frame from the outbox only when the connection has room.
+/// The stream of frames that the connection sends. It takes a frame from the outbox only when the
+/// connection has room.
 pub(super) struct OutgoingFrames {
     inner: Arc<PeersInner>,
     state: Arc<LinkState>,

@@ -1,7 +1,8 @@
 //! The established links, one for each peer, and the choice between two links to the same peer.
 //!
-//! Both ends choose the same link without communication, because they rank links by the same three criteria and keep the highest. A link
-//! that has stopped receiving frames is always replaced, and so is a link from before the peer's restart.
+//! Both ends choose the same link without communication, because they rank links by the same three
+//! criteria and keep the highest. A link that has stopped receiving frames is always replaced, and
+//! so is a link from before the peer's restart.
 
 use super::hello::{PeerInfo, refusal};
 use proto::{Reason, Refusal};
@@ -23,13 +24,15 @@ struct LinkEntry<L> {
     link: L,
 }
 
-/// The properties of a peer link that decide which of two links to the same peer is kept: who the peer is, and which side dialed.
+/// The properties of a peer link that decide which of two links to the same peer is kept: who the
+/// peer is, and which side dialed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct LinkCandidate {
     pub peer: Arc<PeerInfo>,
     /// Whether this node dialed the link; otherwise the peer did.
     pub dialed_by_us: bool,
-    /// The sequence number that the dialing node gave this connection attempt. If two links are otherwise equal, the higher number wins.
+    /// The sequence number that the dialing node gave this connection attempt. If two links are
+    /// otherwise equal, the higher number wins.
     pub dial: u64,
 }
 
@@ -42,8 +45,9 @@ impl<L> LinkTable<L> {
         }
     }
 
-    /// Checks whether a new peer link may be added, and returns the refusal if not: its address is taken, the table is full, or the
-    /// existing link to that peer wins. `silent` tells whether an existing link is silent.
+    /// Checks whether a new peer link may be added, and returns the refusal if not: its address is
+    /// taken, the table is full, or the existing link to that peer wins. `silent` tells whether an
+    /// existing link is silent.
     pub(super) fn admits(
         &self,
         candidate: &LinkCandidate,
@@ -124,7 +128,8 @@ impl<L> LinkTable<L> {
         self.links.get(node).map(|entry| &entry.link)
     }
 
-    /// The link to the peer with this address. If two peers claim the address, the one that is not silent is preferred.
+    /// The link to the peer with this address. If two peers claim the address, the one that is not
+    /// silent is preferred.
     pub(super) fn at(&self, address: SocketAddr, silent: impl Fn(&L) -> bool) -> Option<&L> {
         let there = self
             .links
@@ -142,8 +147,8 @@ impl<L> LinkTable<L> {
         self.links.len()
     }
 
-    /// Returns the rank of a link; of two links to the same peer, the higher one is kept. Both ends get the same order for links between
-    /// the same two processes.
+    /// Returns the rank of a link; of two links to the same peer, the higher one is kept. Both ends
+    /// get the same order for links between the same two processes.
     fn rank(&self, candidate: &LinkCandidate) -> (u64, bool, u64) {
         let smaller_is_ours = self.us < candidate.peer.node;
         (

@@ -1,5 +1,5 @@
-//! The queue of outgoing frames for one peer. Newer state replaces older state, so that a slow peer costs a bounded amount of memory and
-//! gets the newest state when it reads.
+//! The queue of outgoing frames for one peer. Newer state replaces older state, so that a slow peer
+//! costs a bounded amount of memory and gets the newest state when it reads.
 
 mod limit_message_queue;
 
@@ -8,15 +8,17 @@ use proto::frame::{self, Frame, Ring};
 use std::collections::VecDeque;
 use strum::{EnumCount, VariantArray};
 
-/// The maximum number of control frames queued for one peer. They are rare, and a queued one must not be dropped.
+/// The maximum number of control frames queued for one peer. They are rare, and a queued one must
+/// not be dropped.
 pub(super) const CONTROL_MAX: usize = 64;
 
-/// The maximum number of requests that are queued for one peer, and of its requests whose replies are under way. Further ones fail.
+/// The maximum number of requests that are queued for one peer, and of its requests whose replies
+/// are under way. Further ones fail.
 pub(super) const ASKS_MAX: usize = 256;
 
-/// The maximum number of frames and (next constant) of bytes in each of a peer's queues for gossip, records, load, concurrency slots,
-/// purges and bans. Each gossip group has its own queue. The oldest frames are dropped: their content is outdated or will be requested
-/// again.
+/// The maximum number of frames and (next constant) of bytes in each of a peer's queues for gossip,
+/// records, load, concurrency slots, purges and bans. Each gossip group has its own queue. The
+/// oldest frames are dropped: their content is outdated or will be requested again.
 pub(super) const GOSSIP_MAX: usize = 16;
 pub(super) const GOSSIP_BYTES_MAX: usize = 512 << 10;
 
@@ -59,7 +61,8 @@ pub(super) enum PutResult {
 )]
 pub(super) enum NextFrame {
     Frame(Frame),
-    /// The next frame to send is a heartbeat. It is created at the moment of sending, because it contains the time.
+    /// The next frame to send is a heartbeat. It is created at the moment of sending, because it
+    /// contains the time.
     Beat,
     Nothing,
     /// The peer link is ending, and there will be no more frames to send.
@@ -101,8 +104,8 @@ impl Outbox {
         self.beat = !self.ending;
     }
 
-    /// Only sends the queued control frames, purges, bans and records from now on, and then ends. Gossip, load and limit messages are
-    /// dropped, because they would be outdated.
+    /// Only sends the queued control frames, purges, bans and records from now on, and then ends.
+    /// Gossip, load and limit messages are dropped, because they would be outdated.
     pub(super) fn end(&mut self) {
         self.ending = true;
         self.beat = false;

@@ -1,7 +1,8 @@
 //! Limits the frames and bytes per second that are read from one peer, with a burst of one second.
 //!
-//! Frames above the rate are not dropped but read later. The connection's buffers fill up, and the peer sends less, because newer state
-//! replaces older state in its send queue. A peer that sends too fast therefore slows down only itself.
+//! Frames above the rate are not dropped but read later. The connection's buffers fill up, and the
+//! peer sends less, because newer state replaces older state in its send queue. A peer that sends
+//! too fast therefore slows down only itself.
 
 use std::time::{Duration, Instant};
 
@@ -34,15 +35,16 @@ impl ReceiveLimiter {
     }
 }
 
-/// A rate limiter that stores the time until which its rate is used up. That time may be ahead of the clock by [`BURST`] before anything
-/// has to wait.
+/// A rate limiter that stores the time until which its rate is used up. That time may be ahead of
+/// the clock by [`BURST`] before anything has to wait.
 #[derive(Clone, Debug)]
 struct RateBucket {
     each: Duration,
     paid_until: Instant,
 }
 
-/// The burst that a peer may send at once: as many frames and bytes as the receive limits allow in this time.
+/// The burst that a peer may send at once: as many frames and bytes as the receive limits allow in
+/// this time.
 const BURST: Duration = Duration::from_secs(1);
 
 impl RateBucket {

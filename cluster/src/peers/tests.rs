@@ -573,8 +573,8 @@ async fn both_sides_of_a_refusal_see_the_same_reason() {
     }
 }
 
-/// An authenticator that rejects certificates: when it accepts, at once; when it connects, at the first read, as with
-/// TLS 1.3.
+/// An authenticator that rejects certificates: when it accepts, at once; when it connects, at the
+/// first read, as with TLS 1.3.
 struct Distrust;
 
 impl PeerAuthenticator for Distrust {

@@ -1,9 +1,11 @@
-//! Tracks which routes have a cache on other cluster members. A node purges only for routes that it knows to be cached, unless another
-//! member caches different routes. That happens if the member is trying a configuration change, received it first, or has a different file.
+//! Tracks which routes have a cache on other cluster members. A node purges only for routes that it
+//! knows to be cached, unless another member caches different routes. That happens if the member is
+//! trying a configuration change, received it first, or has a different file.
 //!
-//! Each member has a digest of its cached routes. Digests are sent in the list of purge log positions, under ids that no log uses and that
-//! earlier releases ignore. The id is the digest's hop count, so that a digest can be forwarded to nodes without a link to its member, and
-//! cannot loop.
+//! Each member has a digest of its cached routes. Digests are sent in the list of purge log
+//! positions, under ids that no log uses and that earlier releases ignore. The id is the digest's
+//! hop count, so that a digest can be forwarded to nodes without a link to its member, and cannot
+//! loop.
 
 use proto::purges::LOGS_MAX;
 use std::{
@@ -12,23 +14,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The maximum number of hops over which the hash of a member's set of routes with a cache is forwarded: within its region, to another
-/// region, and within that one.
+/// The maximum number of hops over which the hash of a member's set of routes with a cache is
+/// forwarded: within its region, to another region, and within that one.
 const HOPS_MAX: u64 = 3;
 
-/// The maximum number of hashes that a node sends to a peer, each for some member's set of routes with a cache. Two different hashes are
-/// enough to show any node that some member caches other routes than it does.
+/// The maximum number of hashes that a node sends to a peer, each for some member's set of routes
+/// with a cache. Two different hashes are enough to show any node that some member caches other
+/// routes than it does.
 const TOLD_MAX: usize = 4;
 
-/// How long a peer's report of which routes the members cache, sent as hashes, stays in use after the peer falls silent.
+/// How long a peer's report of which routes the members cache, sent as hashes, stays in use after
+/// the peer falls silent.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
-/// Which routes have a cache on other cluster members: for each peer, the hashes of such route sets that it has sent, and when it sent
-/// them.
+/// Which routes have a cache on other cluster members: for each peer, the hashes of such route sets
+/// that it has sent, and when it sent them.
 #[derive(Default)]
 pub struct OtherCaches(BTreeMap<Arc<str>, (Vec<Digest>, Instant)>);
 
-/// Identifies the set of routes that have a cache on some member: the number of nodes that have forwarded the set's hash, and that hash.
+/// Identifies the set of routes that have a cache on some member: the number of nodes that have
+/// forwarded the set's hash, and that hash.
 type Digest = (u64, u64);
 
 impl OtherCaches {
@@ -46,8 +51,8 @@ impl OtherCaches {
         self.0.retain(|_, (_, heard)| now < *heard + REMEMBERED_FOR);
     }
 
-    /// Returns the hashes of the members' sets of routes with a cache, to send to peers, each as a pair of hop count and hash. `own` is
-    /// this node's hash, or 0 if it has no cache.
+    /// Returns the hashes of the members' sets of routes with a cache, to send to peers, each as a
+    /// pair of hop count and hash. `own` is this node's hash, or 0 if it has no cache.
     pub fn told(&self, own: u64) -> Vec<(u64, u64)> {
         let heard = self.digests().map(|(hops, digest)| (hops + 1, digest));
         let mut told: Vec<_> = heard
@@ -66,8 +71,8 @@ impl OtherCaches {
         positions.extend(told);
     }
 
-    /// Summarises which routes other cluster members cache: 0 if none has a cache, the digest of those routes if all have the same, and
-    /// otherwise a digest that no node has.
+    /// Summarises which routes other cluster members cache: 0 if none has a cache, the digest of
+    /// those routes if all have the same, and otherwise a digest that no node has.
     pub fn summary(&self) -> u64 {
         self.digests()
             .map(|(_, digest)| digest)

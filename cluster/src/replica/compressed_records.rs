@@ -1,8 +1,8 @@
 //! A compressed in-memory map of encoded replicated records, by id.
 //!
-//! There may be hundreds of thousands of similar records, and most of them are rarely read. The records in each leaf of the hash tree
-//! (`digest.rs`) are therefore compressed together. The leaf that was changed last stays uncompressed, because bulk transfers of records
-//! arrive leaf by leaf.
+//! There may be hundreds of thousands of similar records, and most of them are rarely read. The
+//! records in each leaf of the hash tree (`digest.rs`) are therefore compressed together. The leaf
+//! that was changed last stays uncompressed, because bulk transfers of records arrive leaf by leaf.
 
 use super::{
     RecordId,
@@ -18,14 +18,16 @@ use zstd::{
 /// The zstd compression level: the fastest that still finds similarities between records.
 const LEVEL: i32 = 1;
 
-/// The size in bytes of the blocks in which the compressed records of a hash tree leaf are stored. On average a leaf wastes half of one.
+/// The size in bytes of the blocks in which the compressed records of a hash tree leaf are stored.
+/// On average a leaf wastes half of one.
 const BLOCK: usize = 512;
 
-/// The size of the header in front of each replicated record in a hash tree leaf: the record's id and length.
+/// The size of the header in front of each replicated record in a hash tree leaf: the record's id
+/// and length.
 const ENTRY_HEADER: usize = size_of::<RecordId>() + size_of::<usize>();
 
-/// The encoded replicated records in one leaf of the hash tree, by id. Their versions are computed when needed, because hashes do not
-/// compress.
+/// The encoded replicated records in one leaf of the hash tree, by id. Their versions are computed
+/// when needed, because hashes do not compress.
 pub(super) type LeafRecords = BTreeMap<RecordId, Bytes>;
 
 pub(super) struct CompressedRecords {
@@ -35,8 +37,8 @@ pub(super) struct CompressedRecords {
     codec: RefCell<LeafCodec>,
 }
 
-/// Compresses and decompresses the replicated records of hash tree leaves. Its buffers are reused, which saves a tenth of the memory while
-/// many single records arrive.
+/// Compresses and decompresses the replicated records of hash tree leaves. Its buffers are reused,
+/// which saves a tenth of the memory while many single records arrive.
 struct LeafCodec {
     compressor: Compressor<'static>,
     decompressor: Decompressor<'static>,
@@ -44,8 +46,8 @@ struct LeafCodec {
     packed: Vec<u8>,
 }
 
-/// The replicated records of one hash tree leaf, compressed and stored in blocks of equal size. Leaves grow slowly, and the freed blocks of
-/// one fit any other.
+/// The replicated records of one hash tree leaf, compressed and stored in blocks of equal size.
+/// Leaves grow slowly, and the freed blocks of one fit any other.
 #[derive(Clone, Default)]
 struct CompressedLeaf {
     blocks: Box<[Box<[u8; BLOCK]>]>,
@@ -53,7 +55,8 @@ struct CompressedLeaf {
     lengths: (usize, usize),
 }
 
-/// Reads several replicated records in order, and decompresses each hash tree leaf (a batch of records) only once.
+/// Reads several replicated records in order, and decompresses each hash tree leaf (a batch of
+/// records) only once.
 pub(super) struct LeafReader<'a> {
     held: &'a CompressedRecords,
     last: Option<(u16, LeafRecords)>,
@@ -136,7 +139,8 @@ impl CompressedRecords {
         }
     }
 
-    /// Returns the encoded records in this range of the hash tree's leaves, in the order of their ids.
+    /// Returns the encoded records in this range of the hash tree's leaves, in the order of their
+    /// ids.
     pub(super) fn leaves(&self, leaves: Range<u16>) -> impl Iterator<Item = (RecordId, Bytes)> {
         leaves.flat_map(|at| self.leaf(at))
     }

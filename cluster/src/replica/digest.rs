@@ -1,8 +1,10 @@
-//! A hash tree with which two nodes find the differences between their replicated records while exchanging little data. It holds sums of
-//! the records' version hashes, in 64 branches of 64 leaves each.
+//! A hash tree with which two nodes find the differences between their replicated records while
+//! exchanging little data. It holds sums of the records' version hashes, in 64 branches of 64
+//! leaves each.
 //!
-//! A record counts in the leaf given by the first bits of its id. Updating a sum is cheap, so the tree is always up to
-//! date. Ids are random or hashes, and versions are hashes, so a client cannot choose the value of a sum.
+//! A record counts in the leaf given by the first bits of its id. Updating a sum is cheap, so the
+//! tree is always up to date. Ids are random or hashes, and versions are hashes, so a client cannot
+//! choose the value of a sum.
 
 use super::RecordId;
 
@@ -59,7 +61,8 @@ impl RecordDigest {
             .collect()
     }
 
-    /// Returns the hash sums of the leaves in one branch of the hash tree over all records; empty if there is no such branch.
+    /// Returns the hash sums of the leaves in one branch of the hash tree over all records; empty
+    /// if there is no such branch.
     pub(super) fn leaves(&self, branch: u8) -> &[u128] {
         self.leaves
             .chunks(BRANCHES)

@@ -14,11 +14,13 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// Identifies a record on all nodes. It is random or the hash of a name, so that ids are spread evenly.
+/// Identifies a record on all nodes. It is random or the hash of a name, so that ids are spread
+/// evenly.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId(pub [u8; 16]);
 
-/// The type of a replicated record, such as an API key or an audit entry. Unknown kinds of later releases are stored and passed on.
+/// The type of a replicated record, such as an API key or an audit entry. Unknown kinds of later
+/// releases are stored and passed on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RecordKind(pub u32);
 
@@ -28,7 +30,8 @@ pub const API_KEY_PROOF_GROUP: u32 = 1;
 /// The `env` of operators' tokens.
 pub const OPERATOR_ENV: &str = "admin";
 
-/// The number of the field group in an API key's record that holds the key's scopes and expiry, as JSON.
+/// The number of the field group in an API key's record that holds the key's scopes and expiry, as
+/// JSON.
 pub const API_KEY_TERMS_GROUP: u32 = 2;
 
 impl RecordKind {
@@ -40,20 +43,24 @@ impl RecordKind {
     pub const SIGNING_KEY: Self = Self(4);
     /// A token of this cluster that was revoked before it expired.
     pub const REVOKED_TOKEN: Self = Self(5);
-    /// The kind of replicated record that holds one node's latest change to one configuration document.
+    /// The kind of replicated record that holds one node's latest change to one configuration
+    /// document.
     pub const DOCUMENT: Self = Self(6);
-    /// The kind of replicated record that holds an account with an ACME CA, or the certificate of one host name.
+    /// The kind of replicated record that holds an account with an ACME CA, or the certificate of
+    /// one host name.
     pub const ACME: Self = Self(7);
     /// A node's latest report on the messages in its queues.
     pub const BACKLOG: Self = Self(8);
 
-    /// How long replicated records of this kind are kept if they are not deleted; `None` means for ever.
+    /// How long replicated records of this kind are kept if they are not deleted; `None` means for
+    /// ever.
     pub(super) fn lasts(self) -> Option<Duration> {
         let days = match self {
             Self::AUDIT => 90,
             // A key signs for 30 days, and its last tokens end a day later.
             Self::SIGNING_KEY => 60,
-            // No token is valid for longer than a day, and a wrong clock may remove a record four days early.
+            // No token is valid for longer than a day, and a wrong clock may remove a record four
+            // days early.
             Self::REVOKED_TOKEN => 6,
             _ => return None,
         };
@@ -61,16 +68,17 @@ impl RecordKind {
     }
 }
 
-/// A replicated record. Nodes that receive different changes hold the same record once they have exchanged them,
-/// because [`Record::merge`] does not depend on the order.
+/// A replicated record. Nodes that receive different changes hold the same record once they have
+/// exchanged them, because [`Record::merge`] does not depend on the order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
     pub id: RecordId,
     pub kind: RecordKind,
-    /// The field groups of the replicated record, which are changed independently, by number. Of two changes to a group the later one
-    /// counts.
+    /// The field groups of the replicated record, which are changed independently, by number. Of
+    /// two changes to a group the later one counts.
     pub groups: BTreeMap<u32, RecordGroup>,
-    /// The record's tombstone, if it was ended (deleted). It is permanent once it is set, whatever other changes there are.
+    /// The record's tombstone, if it was ended (deleted). It is permanent once it is set, whatever
+    /// other changes there are.
     pub end: Option<RecordEnd>,
 }
 
@@ -81,7 +89,8 @@ pub struct RecordGroup {
     pub origin: Arc<str>,
     /// The operator who requested the change.
     pub author: Arc<str>,
-    /// The timestamps of the field group's earlier versions that this one replaced, newest first, at most eight.
+    /// The timestamps of the field group's earlier versions that this one replaced, newest first,
+    /// at most eight.
     pub before: Vec<Hlc>,
     pub content: Bytes,
 }
@@ -93,7 +102,8 @@ pub struct RecordEnd {
     pub author: Arc<str>,
 }
 
-/// An edit of a replicated record that was overwritten by a concurrent edit, whose author did not know of it.
+/// An edit of a replicated record that was overwritten by a concurrent edit, whose author did not
+/// know of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LostEdit {
     pub id: RecordId,
@@ -102,7 +112,8 @@ pub struct LostEdit {
     pub group: RecordGroup,
 }
 
-/// How many timestamps of replaced versions each field group of a record keeps, to detect concurrent edits.
+/// How many timestamps of replaced versions each field group of a record keeps, to detect
+/// concurrent edits.
 pub(super) const BEFORE_MAX: usize = 8;
 
 impl RecordId {
@@ -126,9 +137,10 @@ impl RecordId {
 }
 
 impl RecordGroup {
-    /// The order that decides between two edits of a replicated record: whether the edit replaced an earlier one, then the timestamp, then
-    /// any property that all nodes see alike. Creating a client a second time, without knowledge of the first, therefore does not undo
-    /// changes made to the first one.
+    /// The order that decides between two edits of a replicated record: whether the edit replaced
+    /// an earlier one, then the timestamp, then any property that all nodes see alike. Creating a
+    /// client a second time, without knowledge of the first, therefore does not undo changes made
+    /// to the first one.
     fn rank(&self) -> (bool, Hlc, &Arc<str>, &Bytes, &Arc<str>, &[Hlc]) {
         (
             !self.before.is_empty(),
@@ -140,15 +152,17 @@ impl RecordGroup {
         )
     }
 
-    /// Whether this version of a record's field group was written with knowledge of `other`, so that the two are not concurrent. A version
-    /// older than all in a full `before` list counts as known.
+    /// Whether this version of a record's field group was written with knowledge of `other`, so
+    /// that the two are not concurrent. A version older than all in a full `before` list counts as
+    /// known.
     fn has_seen(&self, other: &Self) -> bool {
         let forgotten = self.before.len() == BEFORE_MAX
             && self.before.last().is_some_and(|last| other.stamp < *last);
         self.before.contains(&other.stamp) || forgotten
     }
 
-    /// Returns the next version of this field group of a replicated record, with new content and a later timestamp.
+    /// Returns the next version of this field group of a replicated record, with new content and a
+    /// later timestamp.
     pub fn followed_by(
         &self,
         content: Bytes,
@@ -185,7 +199,8 @@ impl Record {
             .unwrap_or_default()
     }
 
-    /// Returns when an API key expires or retires. `None` also if its terms cannot be read, because a later release may have written them.
+    /// Returns when an API key expires or retires. `None` also if its terms cannot be read, because
+    /// a later release may have written them.
     pub(crate) fn expires(&self) -> Option<SystemTime> {
         #[derive(Deserialize)]
         struct Ends {
@@ -241,8 +256,8 @@ impl Record {
         (joined, lost)
     }
 
-    /// A hash of the replicated record's state. For a deleted record it only covers the tombstone, because the content may be removed at
-    /// any time.
+    /// A hash of the replicated record's state. For a deleted record it only covers the tombstone,
+    /// because the content may be removed at any time.
     pub(super) fn version(&self) -> u128 {
         let mut context = digest::Context::new(&digest::SHA256);
         let mut text = |bytes: &[u8]| {

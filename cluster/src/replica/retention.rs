@@ -1,9 +1,12 @@
-//! Decides when replicated records are removed, and recognises a node whose state is older than the tombstones.
+//! Decides when replicated records are removed, and recognises a node whose state is older than the
+//! tombstones.
 //!
-//! A clock may have jumped, so its time counts only if it has run evenly for days, or as far as the stamps of records bear it out.
+//! A clock may have jumped, so its time counts only if it has run evenly for days, or as far as the
+//! stamps of records bear it out.
 //!
-//! A tombstone keeps a node that was away from bringing the record back. Of those whose time is over, the newest stays. A node that lacks
-//! it may have missed the earlier ones too, and must not be linked.
+//! A tombstone keeps a node that was away from bringing the record back. Of those whose time is
+//! over, the newest stays. A node that lacks it may have missed the earlier ones too, and must not
+//! be linked.
 
 use super::{
     API_KEY_TERMS_GROUP, LOST_KEPT, LostEdit, Record, RecordGroup, RecordId, RecordKind, Replica,
@@ -20,7 +23,8 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * HOUR);
 /// How long the content of a record is kept after its end.
 pub const ENDED_SHOWN_FOR: Duration = DAY.saturating_mul(30);
 
-/// How long a tombstone is kept. So is an expired key whose terms were changed, because its earlier terms may still be valid.
+/// How long a tombstone is kept. So is an expired key whose terms were changed, because its earlier
+/// terms may still be valid.
 pub const ENDED_KEPT_FOR: Duration = DAY.saturating_mul(400);
 
 /// How long a key is kept after the expiry that it was created with.
@@ -31,10 +35,12 @@ const RETIRES: &[u8] = br#""retires":"#;
 /// How long a clock has to run without a jump, or how old a stamp has to be, to be believed.
 pub const CLOCK_TRUSTED_AFTER: Duration = DAY.saturating_mul(3);
 
-/// A clock that is further behind the latest record would make tombstones that are removed much too early.
+/// A clock that is further behind the latest record would make tombstones that are removed much too
+/// early.
 const BEHIND_MAX: Duration = DAY.saturating_mul(100);
 
-/// A change that has ended a record at least [`ENDED_KEPT_FOR`] ago. Earlier ones may have been removed.
+/// A change that has ended a record at least [`ENDED_KEPT_FOR`] ago. Earlier ones may have been
+/// removed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct OldRevocation {
     pub stamp: Hlc,
@@ -58,7 +64,8 @@ pub(super) struct Retention {
 pub struct SteadyClock(Option<(Instant, SystemTime)>);
 
 impl SteadyClock {
-    /// Takes a reading of both clocks, and returns whether they have agreed for [`CLOCK_TRUSTED_AFTER`].
+    /// Takes a reading of both clocks, and returns whether they have agreed for
+    /// [`CLOCK_TRUSTED_AFTER`].
     pub fn read(&mut self, now: Instant, wall: SystemTime) -> bool {
         self.0.take_if(|(since, then)| {
             hour_of(*then + now.saturating_duration_since(*since)).abs_diff(hour_of(wall)) > 1
@@ -99,8 +106,9 @@ impl Retention {
 }
 
 impl Replica {
-    /// Removes expired records, and the content of those that were deleted long enough ago. Returns the changes to store, where `None`
-    /// deletes a record, and the lost edits that are too old to keep.
+    /// Removes expired records, and the content of those that were deleted long enough ago. Returns
+    /// the changes to store, where `None` deletes a record, and the lost edits that are too old to
+    /// keep.
     pub fn remove_expired(
         &mut self,
         wall: SystemTime,
@@ -189,7 +197,8 @@ impl Replica {
                 .is_some_and(|oldest| oldest <= theirs.stamp)
     }
 
-    /// Whether the record is a key that a complete replica can lack only because it has removed the tombstone.
+    /// Whether the record is a key that a complete replica can lack only because it has removed the
+    /// tombstone.
     pub fn has_forgotten(&self, record: &Record, wall: SystemTime) -> bool {
         let is_older =
             |old: OldRevocation| record.groups.values().any(|group| group.stamp <= old.stamp);
@@ -241,7 +250,8 @@ fn over_at(record: &Record) -> Option<SystemTime> {
     }
 }
 
-/// If an earlier state of the record may be valid when this one is not, returns the change, and when it may be removed.
+/// If an earlier state of the record may be valid when this one is not, returns the change, and
+/// when it may be removed.
 fn revocation(record: &Record) -> Option<(SystemTime, OldRevocation)> {
     let (stamp, ended) = match &record.end {
         // The end of a client is kept for ever, because its keys end with it.

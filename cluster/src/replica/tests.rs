@@ -69,7 +69,8 @@ impl Node {
     }
 }
 
-/// Synchronises two nodes until they hold the same records. Returns the number of transferred bytes.
+/// Synchronises two nodes until they hold the same records. Returns the number of transferred
+/// bytes.
 fn meet(a: &mut Node, b: &mut Node, at: u64) -> usize {
     let mut bytes = 0;
     for _ in 0..3 {

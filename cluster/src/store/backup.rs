@@ -1,8 +1,10 @@
-//! A backup of everything that a node stores, in one file. It allows recovery after all disks of a region are lost.
+//! A backup of everything that a node stores, in one file. It allows recovery after all disks of a
+//! region are lost.
 //!
-//! The file begins with a readable line of JSON: its origin, its time, and the parameters of the encryption. The rest
-//! is compressed and encrypted with AES-256-GCM (NIST SP 800-38D), with a key derived from a passphrase by PBKDF2 (RFC
-//! 8018). The line is authenticated, too, so that any change is detected.
+//! The file begins with a readable line of JSON: its origin, its time, and the parameters of the
+//! encryption. The rest is compressed and encrypted with AES-256-GCM (NIST SP 800-38D), with a key
+//! derived from a passphrase by PBKDF2 (RFC 8018). The line is authenticated, too, so that any
+//! change is detected.
 
 use super::{
     AWAITS_RECORDS, DOCUMENTS_FILE, KEYRING, KEYRING_HISTORY, KeyValueStore, LOCK, NODE_FILE,
@@ -32,10 +34,12 @@ use std::{
 /// The minimum length of a backup's passphrase, in bytes. Shorter passphrases can be guessed.
 pub const PASSPHRASE_MIN: usize = 12;
 
-/// The number of PBKDF2 rounds, as the OWASP Password Storage Cheat Sheet recommends for HMAC-SHA256.
+/// The number of PBKDF2 rounds, as the OWASP Password Storage Cheat Sheet recommends for
+/// HMAC-SHA256.
 const ROUNDS: u32 = 600_000;
 
-/// The most PBKDF2 rounds that are accepted. A file with more was not written by shoal, and would take minutes to decrypt.
+/// The most PBKDF2 rounds that are accepted. A file with more was not written by shoal, and would
+/// take minutes to decrypt.
 const ROUNDS_MAX: u32 = 10_000_000;
 
 const FORMAT: u32 = 1;
@@ -58,7 +62,8 @@ pub struct Backup {
     /// The documents of the configuration with their history: [`DOCUMENTS_FILE`].
     #[prost(btree_map = "string, bytes", tag = "3")]
     documents: StoredRecords,
-    /// The files with usage statistics and queued messages, by their paths in the `state_dir`. Each path is a directory and a file name.
+    /// The files with usage statistics and queued messages, by their paths in the `state_dir`. Each
+    /// path is a directory and a file name.
     #[prost(btree_map = "string, bytes", tag = "4")]
     pub files: StoredRecords,
 }
@@ -75,7 +80,8 @@ pub struct BackupLabel {
 }
 
 impl BackupLabel {
-    /// Reads the label of a backup file without its passphrase. `None` if the file does not begin with one.
+    /// Reads the label of a backup file without its passphrase. `None` if the file does not begin
+    /// with one.
     pub fn of_file(disk: &dyn Disk, path: &Path) -> std::io::Result<Option<Self>> {
         let (file, stamp) = disk.open_to_serve(&disk.real_path(path)?)?;
         let mut head = vec![0; stamp.length.min(HEAD_MAX as u64) as usize];
@@ -94,7 +100,8 @@ struct BackupHeader {
     label: BackupLabel,
     rounds: u32,
     salt: String,
-    /// The SHA-256 hash of the encrypted part. It distinguishes a damaged file from a wrong passphrase.
+    /// The SHA-256 hash of the encrypted part. It distinguishes a damaged file from a wrong
+    /// passphrase.
     sha256: String,
 }
 
@@ -115,8 +122,8 @@ pub enum BackupError {
 impl Backup {
     /// Reads the files of a node, which may be running.
     pub fn read_from(disk: Arc<dyn Disk>, directory: &Path) -> Result<Self, StoreError> {
-        // The records are read first. An API key created between the two reads is then missing. The other way around,
-        // its pepper might be missing.
+        // The records are read first. An API key created between the two reads is then missing. The
+        // other way around, its pepper might be missing.
         let records = read(&disk, directory, RECORDS_FILE)?;
         // A document is stored before its record.
         let mut documents = read(&disk, directory, DOCUMENTS_FILE)?;
@@ -133,8 +140,8 @@ impl Backup {
         })
     }
 
-    /// Adapts the backup for a node called `name`: quota usage of the node that made it is assigned to that node, not
-    /// to this one.
+    /// Adapts the backup for a node called `name`: quota usage of the node that made it is assigned
+    /// to that node, not to this one.
     pub fn for_node(mut self, made_by: &str, name: &str) -> Self {
         if name == made_by {
             return self;
@@ -218,7 +225,8 @@ impl Backup {
         self.records.len()
     }
 
-    /// Returns how many more bytes of usage and queue files (`files`) fit into the backup before it is too large to be read back.
+    /// Returns how many more bytes of usage and queue files (`files`) fit into the backup before it
+    /// is too large to be read back.
     pub fn room(&self) -> usize {
         // For their names, and for content that grows when it is compressed.
         (BACKUP_MAX - BACKUP_MAX / 32).saturating_sub(self.encoded_len())
@@ -321,7 +329,8 @@ impl Backup {
     }
 }
 
-/// Reads the records of one store file. A missing file is not created, because it would belong to the user who makes the backup.
+/// Reads the records of one store file. A missing file is not created, because it would belong to
+/// the user who makes the backup.
 fn read(disk: &Arc<dyn Disk>, directory: &Path, name: &str) -> Result<StoredRecords, StoreError> {
     let file = directory.join(name);
     if disk.is_absent(&file) {
@@ -331,7 +340,8 @@ fn read(disk: &Arc<dyn Disk>, directory: &Path, name: &str) -> Result<StoredReco
     }
 }
 
-/// The authenticated part of a backup file's header line: everything except the checksum, which is computed last.
+/// The authenticated part of a backup file's header line: everything except the checksum, which is
+/// computed last.
 fn authenticated_part(head: &BackupHeader) -> Result<Vec<u8>, BackupError> {
     serde_json::to_vec(&(FORMAT, &head.label, head.rounds, &head.salt))
         .map_err(|_| BackupError::Damaged)

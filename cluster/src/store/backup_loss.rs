@@ -1,4 +1,5 @@
-//! Finds what a node's state has lost since an earlier backup. A deletion leaves a tombstone, so it is no loss.
+//! Finds what a node's state has lost since an earlier backup. A deletion leaves a tombstone, so it
+//! is no loss.
 
 use super::{Backup, HAD_CLIENTS, PEPPER, SIGNER, record_store::RECORD, verify_checksum};
 use crate::{
@@ -18,8 +19,8 @@ pub enum BackupLoss {
 }
 
 impl Backup {
-    /// Returns the gravest thing that `earlier` has and this state lacks. Only some nodes have a CA or the documents,
-    /// so these count only for the same node.
+    /// Returns the gravest thing that `earlier` has and this state lacks. Only some nodes have a CA
+    /// or the documents, so these count only for the same node.
     pub fn loss_since(
         &self,
         earlier: &Self,

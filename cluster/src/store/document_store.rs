@@ -1,5 +1,5 @@
-//! Stores the cluster's configuration documents on disk. The database file is created by the first write, so it does not exist on a node
-//! that is configured only by local files.
+//! Stores the cluster's configuration documents on disk. The database file is created by the first
+//! write, so it does not exist on a node that is configured only by local files.
 
 use super::{KeyValueStore, StoreError, TRIES, add_checksum, redb::RedbFile, verify_checksum};
 use crate::Disk;

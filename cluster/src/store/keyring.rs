@@ -14,7 +14,8 @@ const ROLES: &str = "roles";
 pub struct NodeRole {
     pub certificate: PeerCertificate,
     pub signs: BTreeMap<Arc<str>, AuthorityId>,
-    /// The last CA of each region that any node of this name has held. Its peers keep track of that.
+    /// The last CA of each region that any node of this name has held. Its peers keep track of
+    /// that.
     #[serde(default)]
     pub signed: BTreeMap<Arc<str>, AuthorityId>,
 }
@@ -71,8 +72,9 @@ impl NodeStore {
                 .any(|name| inner.unwritten.contains(*name))
     }
 
-    /// Returns the keyring for a start with this one in the configuration. It replaces the stored one only if it has changed since the
-    /// last start, and never undoes a change that was made for the whole cluster.
+    /// Returns the keyring for a start with this one in the configuration. It replaces the stored
+    /// one only if it has changed since the last start, and never undoes a change that was made for
+    /// the whole cluster.
     pub fn keyring_at_start(&self, configured: &Keyring) -> Keyring {
         let mark = hash(CONFIGURED, configured.reveal().reveal().as_bytes());
         let is_unchanged = self
@@ -91,7 +93,8 @@ impl NodeStore {
         keyring
     }
 
-    /// Returns the peppers that the cluster has removed and that this node's records may need, because it was away or is from a backup.
+    /// Returns the peppers that the cluster has removed and that this node's records may need,
+    /// because it was away or is from a backup.
     pub fn removed_peppers(&self) -> Vec<SecretKey> {
         self.read(REMOVED_PEPPERS, |bytes| {
             Some(
@@ -107,7 +110,8 @@ impl NodeStore {
         .unwrap_or_default()
     }
 
-    /// Updates [`Self::removed_peppers`] for a change of the keyring. A pepper that was removed by hand is not kept.
+    /// Updates [`Self::removed_peppers`] for a change of the keyring. A pepper that was removed by
+    /// hand is not kept.
     pub fn note_removed_peppers(&self, before: &Keyring, after: &Keyring) {
         let mut removed = self.removed_peppers();
         if before.changed_at(Pepper) != after.changed_at(Pepper) {

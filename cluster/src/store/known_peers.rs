@@ -1,7 +1,8 @@
-//! Chooses which peers a node saves to disk, so that at least one of them is likely to be up after an outage of the whole cluster.
+//! Chooses which peers a node saves to disk, so that at least one of them is likely to be up after
+//! an outage of the whole cluster.
 //!
-//! The peers seen last are kept, but not all from one zone: if a zone has more than its share, its oldest peers are
-//! dropped first.
+//! The peers seen last are kept, but not all from one zone: if a zone has more than its share, its
+//! oldest peers are dropped first.
 
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, collections::BTreeMap, net::SocketAddr, sync::Arc};
@@ -16,13 +17,15 @@ pub struct KnownPeer {
     pub zone: Arc<str>,
     /// When the peer was last seen, in milliseconds since 1970.
     pub seen: u64,
-    /// The peer's generation (the number of its run) when it was last seen; 0 if an earlier release of shoal has stored the peer.
+    /// The peer's generation (the number of its run) when it was last seen; 0 if an earlier release
+    /// of shoal has stored the peer.
     #[serde(default)]
     pub generation: u64,
     /// Whether the cluster no longer lists the peer. Its address is still worth dialing.
     #[serde(default)]
     pub is_former: bool,
-    /// Whether the peer was lost while this node's side kept the majority. No share of a limit is reserved for it after a restart.
+    /// Whether the peer was lost while this node's side kept the majority. No share of a limit is
+    /// reserved for it after a restart.
     #[serde(default)]
     pub is_presumed_dead: bool,
 }

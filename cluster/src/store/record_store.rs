@@ -1,5 +1,5 @@
-//! Stores this node's copy of the replicated records. They have their own file because there may be many, and so that problems with it do
-//! not affect the node's identity.
+//! Stores this node's copy of the replicated records. They have their own file because there may be
+//! many, and so that problems with it do not affect the node's identity.
 
 use super::{KeyValueStore, StoreError, TRIES, add_checksum, redb, verify_checksum};
 use crate::{
@@ -22,8 +22,8 @@ pub struct RecordStore {
     trouble: Option<StoreError>,
 }
 
-/// What loading the file of replicated records yields in addition to them: the edits overwritten by concurrent ones, and the number of
-/// damaged records.
+/// What loading the file of replicated records yields in addition to them: the edits overwritten by
+/// concurrent ones, and the number of damaged records.
 #[derive(Default)]
 pub struct LoadedExtras {
     pub lost: Vec<LostEdit>,
@@ -32,8 +32,9 @@ pub struct LoadedExtras {
 }
 
 impl RecordStore {
-    /// Opens the record file of a node that is about to run, and passes its records to `take` one after the other. A file that cannot be
-    /// read is neither changed nor written. If [`RecordStore::trouble`] has a value, the records may be incomplete: the tombstones of some
+    /// Opens the record file of a node that is about to run, and passes its records to `take` one
+    /// after the other. A file that cannot be read is neither changed nor written. If
+    /// [`RecordStore::trouble`] has a value, the records may be incomplete: the tombstones of some
     /// revoked API keys may be missing.
     pub fn open(
         disk: Arc<dyn Disk>,
@@ -58,7 +59,8 @@ impl RecordStore {
         }
     }
 
-    /// Reads the file of a node that may be running and may write meanwhile. Needs memory for all of it.
+    /// Reads the file of a node that may be running and may write meanwhile. Needs memory for all
+    /// of it.
     pub fn read_shared(
         disk: Arc<dyn Disk>,
         directory: &Path,
@@ -72,7 +74,8 @@ impl RecordStore {
         Ok(extras)
     }
 
-    /// Reads the replicated records from a key-value store and passes each to `take`, as [`RecordStore::open`] does for a file.
+    /// Reads the replicated records from a key-value store and passes each to `take`, as
+    /// [`RecordStore::open`] does for a file.
     pub fn from_store(
         store: Box<dyn KeyValueStore>,
         mut take: impl FnMut(Record),
@@ -141,14 +144,16 @@ impl RecordStore {
         store.write(&changes)
     }
 
-    /// Creates the file if it is missing. An empty file tells a cluster without records from a node that has lost them.
+    /// Creates the file if it is missing. An empty file tells a cluster without records from a node
+    /// that has lost them.
     pub fn create(&self) -> Result<(), StoreError> {
         self.store
             .as_ref()
             .map_or(Ok(()), |store| store.write(&[(RECORD, None)]))
     }
 
-    /// Writes records that must be stored before the call returns. Tries again if a backup is using the file.
+    /// Writes records that must be stored before the call returns. Tries again if a backup is using
+    /// the file.
     pub fn write_with_retry(&self, records: &[(RecordId, Bytes)]) -> Result<(), StoreError> {
         let write = || {
             self.write(
@@ -204,8 +209,8 @@ impl LoadedExtras {
     }
 }
 
-/// Returns the name under which a lost edit (a record edit overwritten by a concurrent one) is stored. Names sort by time, so that the
-/// oldest edits come first.
+/// Returns the name under which a lost edit (a record edit overwritten by a concurrent one) is
+/// stored. Names sort by time, so that the oldest edits come first.
 fn name_of(lost: &LostEdit) -> String {
     format!(
         "{LOST}{:016x}/{}/{}",
@@ -215,7 +220,8 @@ fn name_of(lost: &LostEdit) -> String {
     )
 }
 
-/// Encodes an edit that a concurrent one has overwritten, as a replicated record with a single field group.
+/// Encodes an edit that a concurrent one has overwritten, as a replicated record with a single
+/// field group.
 fn written(lost: &LostEdit) -> Bytes {
     let groups = BTreeMap::from([(lost.number, lost.group.clone())]);
     Record {

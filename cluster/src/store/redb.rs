@@ -1,13 +1,16 @@
 //! Stores records in a redb file, on the disk of the [`World`](crate::World).
 //!
-//! Reading never writes to the file, not even to repair it after a crash: redb gets a copy of the file, or its writes are kept in memory.
-//! On opening, redb checks the whole file, because a disk may have lost writes and other programs may have changed the file. Otherwise redb
-//! could return wrong data or panic. A panic is caught and reported as a damaged file. The first write creates a complete temporary file in
-//! the same directory and renames it, so that a full disk leaves no partial file.
+//! Reading never writes to the file, not even to repair it after a crash: redb gets a copy of the
+//! file, or its writes are kept in memory. On opening, redb checks the whole file, because a disk
+//! may have lost writes and other programs may have changed the file. Otherwise redb could return
+//! wrong data or panic. A panic is caught and reported as a damaged file. The first write creates a
+//! complete temporary file in the same directory and renames it, so that a full disk leaves no
+//! partial file.
 //!
-//! Opening and closing a file costs more than a write. If there is only one writer, the file stays open, and other processes may read it
-//! between two writes. To those readers the file looks as it would after a crash, and redb repairs their copy. If another process does
-//! write the file, for example when an operator restores an older one, this is detected and the file is opened again.
+//! Opening and closing a file costs more than a write. If there is only one writer, the file stays
+//! open, and other processes may read it between two writes. To those readers the file looks as it
+//! would after a crash, and redb repairs their copy. If another process does write the file, for
+//! example when an operator restores an older one, this is detected and the file is opened again.
 
 mod copy_on_write;
 
@@ -33,8 +36,8 @@ const TABLE: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("recor
 /// The size of redb's cache, its minimum: only a few records are read and written.
 const CACHE: usize = 1 << 20;
 
-/// The maximum size of a store file. Larger files were not written by shoal: this is several times the maximum size of a replica, including
-/// gaps.
+/// The maximum size of a store file. Larger files were not written by shoal: this is several times
+/// the maximum size of a replica, including gaps.
 const FILE_MAX: u64 = 2 << 30;
 
 /// The number of bytes that are read at once when the database file is copied into memory.
@@ -110,8 +113,9 @@ impl RedbFile {
         }
     }
 
-    /// Drops a redb database and catches a panic. This is separate from using the database: after a panic redb may panic again on drop, and
-    /// a second panic during unwinding would end the process.
+    /// Drops a redb database and catches a panic. This is separate from using the database: after a
+    /// panic redb may panic again on drop, and a second panic during unwinding would end the
+    /// process.
     fn close(&self, open: impl Sized) -> Result<(), StoreError> {
         self.catch_panic(|| {
             drop(open);
@@ -152,8 +156,9 @@ impl RedbFile {
         }
     }
 
-    /// Creates the database with its first records in memory, and atomically replaces the empty file with it. Holds the empty file open
-    /// until the end, so that no other process writes meanwhile.
+    /// Creates the database with its first records in memory, and atomically replaces the empty
+    /// file with it. Holds the empty file open until the end, so that no other process writes
+    /// meanwhile.
     fn begin(
         &self,
         _held: Box<dyn DiskFile>,
@@ -306,17 +311,19 @@ impl StorageBackend for InMemoryFile {
 
 /// An open redb database with its file on the node's disk.
 ///
-/// If it is dropped while the file is unlocked, the database is not closed properly, and the next process that opens it repairs it. A node
-/// that stops therefore does not wait for a disk that hangs.
+/// If it is dropped while the file is unlocked, the database is not closed properly, and the next
+/// process that opens it repairs it. A node that stops therefore does not wait for a disk that
+/// hangs.
 struct OpenDatabase {
     database: Database,
     file: OpenFile,
-    /// The length and the header of the file when it was unlocked, which show whether another process has written since.
+    /// The length and the header of the file when it was unlocked, which show whether another
+    /// process has written since.
     mark: Option<FileMark>,
 }
 
-/// Identifies the content of a file: its length and its header, where redb stores a hash of everything with each
-/// commit.
+/// Identifies the content of a file: its length and its header, where redb stores a hash of
+/// everything with each commit.
 type FileMark = (u64, [u8; 320]);
 
 impl OpenDatabase {
@@ -340,7 +347,8 @@ impl OpenDatabase {
         Ok(())
     }
 
-    /// Locks the database file again after it was unlocked for other processes. Returns `false` if the file has changed meanwhile.
+    /// Locks the database file again after it was unlocked for other processes. Returns `false` if
+    /// the file has changed meanwhile.
     fn take_back(&mut self) -> io::Result<bool> {
         if !self.file.0.file.lock()? {
             return Ok(false);

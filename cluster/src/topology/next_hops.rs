@@ -4,9 +4,10 @@ use super::representatives;
 use crate::member::{ClusterView, Member, MemberSource};
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Returns linked peers to which this node can send a request about the member `to`, the most promising first: the
-/// member itself; representatives and other members of its region; members of regions that reach that region; then
-/// representatives and other members of this node's own region. Members that report no link to it come after those that have one.
+/// Returns linked peers to which this node can send a request about the member `to`, the most
+/// promising first: the member itself; representatives and other members of its region; members of
+/// regions that reach that region; then representatives and other members of this node's own
+/// region. Members that report no link to it come after those that have one.
 pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> Vec<Arc<str>> {
     let Some(member) = view.members.get(to) else {
         return Vec::new();
@@ -63,7 +64,8 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
         for other in view.of_region(region) {
             add(&other.name);
         }
-        // If two regions cannot reach each other, the request goes through a region that reaches both.
+        // If two regions cannot reach each other, the request goes through a region that reaches
+        // both.
         let between = |name: &&Arc<str>| {
             **name != view.region && view.regions[*name].reachable_regions.contains(region)
         };
@@ -88,8 +90,8 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
     hops
 }
 
-/// The maximum number of peers to try as relays for a request to another cluster member. Each one that does not answer costs a second or
-/// more.
+/// The maximum number of peers to try as relays for a request to another cluster member. Each one
+/// that does not answer costs a second or more.
 const HOPS_MAX: usize = 4;
 
 #[cfg(test)]
@@ -101,8 +103,8 @@ mod tests {
     };
     use std::{collections::BTreeMap, time::Instant};
 
-    /// Builds node `me`'s view of a cluster for tests. `members` are separated by spaces and written as `region/name`, with a `-` in front
-    /// if they are gone.
+    /// Builds node `me`'s view of a cluster for tests. `members` are separated by spaces and
+    /// written as `region/name`, with a `-` in front if they are gone.
     fn view(me: &str, members: &str) -> ClusterView {
         let mut view = ClusterView {
             version: 1,

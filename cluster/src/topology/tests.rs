@@ -6,7 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Each word is a member: name, zone and state. `+` is serving, `j` joining, `d` draining, `l` left, `-` gone.
+/// Each word is a member: name, zone and state. `+` is serving, `j` joining, `d` draining, `l`
+/// left, `-` gone.
 fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
     let one = |(number, word): (usize, &str)| {
         let mut parts = word.split('/');

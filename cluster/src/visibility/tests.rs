@@ -3,8 +3,8 @@ use crate::member::{Member, MemberInfo, MemberSource, MemberState, RegionView};
 use proptest::prelude::*;
 use std::time::Instant;
 
-/// Each word is a member: its name, followed by `-` if it is gone or `!` if it has left. The first one is the node that
-/// has the view.
+/// Each word is a member: its name, followed by `-` if it is gone or `!` if it has left. The first
+/// one is the node that has the view.
 fn view(words: &str) -> ClusterView {
     #[expect(clippy::disallowed_methods, reason = "any instant does")]
     let now = Instant::now();
@@ -49,8 +49,8 @@ fn view(words: &str) -> ClusterView {
     }
 }
 
-/// Checks how a reader that knows `names` reconstructs the row of a node with this view. One sign for each name:
-/// `L` linked, `h` alive without a link, `-` gone, `?` unknown, `~` unsure.
+/// Checks how a reader that knows `names` reconstructs the row of a node with this view. One sign
+/// for each name: `L` linked, `h` alive without a link, `-` gone, `?` unknown, `~` unsure.
 fn check(view_of_member: &str, linked: Option<&str>, names: &str, expected: &str) {
     let view_of_member = view(view_of_member);
     let linked = linked.map(|linked| {

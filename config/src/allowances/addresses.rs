@@ -1,4 +1,5 @@
-//! Recognises, in any notation, the addresses that configuration documents may not reach without explicit permission.
+//! Recognises, in any notation, the addresses that configuration documents may not reach without
+//! explicit permission.
 
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -6,8 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 /// Where most clouds have their metadata service.
 const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
-/// The cloud metadata addresses that are not link-local: IPv4 for Azure, Alibaba and Oracle, and IPv6 for AWS (two), Google, Oracle,
-/// Scaleway and Akamai.
+/// The cloud metadata addresses that are not link-local: IPv4 for Azure, Alibaba and Oracle, and
+/// IPv6 for AWS (two), Google, Oracle, Scaleway and Akamai.
 const OTHER_METADATA: [IpAddr; 9] = [
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
@@ -20,8 +21,8 @@ const OTHER_METADATA: [IpAddr; 9] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xa9fe, 0xa9fe, 0, 0, 0, 0, 1)),
 ];
 
-/// The host names of cloud metadata services, which are treated like the address [`METADATA`]. A bare `metadata` may be any service, and is
-/// judged by what it resolves to.
+/// The host names of cloud metadata services, which are treated like the address [`METADATA`]. A
+/// bare `metadata` may be any service, and is judged by what it resolves to.
 const METADATA_NAMES: [&str; 6] = [
     "metadata.google.internal",
     "metadata.goog",
@@ -31,7 +32,8 @@ const METADATA_NAMES: [&str; 6] = [
     "api.metadata.cloud.ibm.com",
 ];
 
-/// An entry of `addresses` in `[[config.allow]]`, which configuration documents may reach: a network, or an address with or without a port.
+/// An entry of `addresses` in `[[config.allow]]`, which configuration documents may reach: a
+/// network, or an address with or without a port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct AllowedAddress {
     network: IpNet,
@@ -75,8 +77,9 @@ pub(super) fn is_metadata(ip: IpAddr) -> bool {
         }
 }
 
-/// Whether a connection to a canonical address may arrive at a socket of this node. The node does not know all addresses of its machine, so
-/// for a socket that is bound to all of them, the port alone decides.
+/// Whether a connection to a canonical address may arrive at a socket of this node. The node does
+/// not know all addresses of its machine, so for a socket that is bound to all of them, the port
+/// alone decides.
 pub(super) fn may_reach(address: SocketAddr, bound: SocketAddr) -> bool {
     let (ip, own) = (address.ip(), bound.ip().to_canonical());
     address.port() == bound.port()
@@ -87,8 +90,8 @@ pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(canonical_ip(address.ip()), address.port())
 }
 
-/// Returns where a connection to this address arrives: at the IPv4 address within an IPv6 address, and at loopback for the unspecified
-/// address.
+/// Returns where a connection to this address arrives: at the IPv4 address within an IPv6 address,
+/// and at loopback for the unspecified address.
 fn canonical_ip(ip: IpAddr) -> IpAddr {
     let embedded = |high: u16, low: u16| {
         IpAddr::V4(Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)))
@@ -128,8 +131,8 @@ pub(super) fn known_address(host: &str) -> Option<IpAddr> {
         .or_else(|| numeric_address(&host).map(IpAddr::V4))
 }
 
-/// Reads an address as `inet_aton` does, and with it many proxies: up to four numbers, decimal, octal or hexadecimal, of which the last
-/// fills the remaining bytes.
+/// Reads an address as `inet_aton` does, and with it many proxies: up to four numbers, decimal,
+/// octal or hexadecimal, of which the last fills the remaining bytes.
 fn numeric_address(host: &str) -> Option<Ipv4Addr> {
     let number = |text: &str| match text.strip_prefix("0x") {
         Some(digits) => u32::from_str_radix(digits, 16).ok(),

@@ -8,9 +8,11 @@ use std::{
 /// The maximum number of symbolic links that are followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
 
-/// Returns an absolute path without links, `.` and `..`. `read_link` returns the target of a link, and `None` for anything else.
+/// Returns an absolute path without links, `.` and `..`. `read_link` returns the target of a link,
+/// and `None` for anything else.
 ///
-/// Unlike `canonicalize`, it gives the same answer whether or not the file exists, and follows a link whose target is missing.
+/// Unlike `canonicalize`, it gives the same answer whether or not the file exists, and follows a
+/// link whose target is missing.
 pub(crate) fn follow_links(
     absolute: &Path,
     read_link: impl Fn(&Path) -> Option<PathBuf>,
@@ -38,8 +40,8 @@ pub(crate) fn follow_links(
     }
 }
 
-/// Removes each `.` from a path, and each `..` with the name before it. The system would look that name up, and so reveal whether a
-/// directory exists that is not allowed.
+/// Removes each `.` from a path, and each `..` with the name before it. The system would look that
+/// name up, and so reveal whether a directory exists that is not allowed.
 pub fn without_dots(path: &Path) -> PathBuf {
     let mut plain = PathBuf::new();
     for component in path.components() {

@@ -1,9 +1,12 @@
-//! Updates the last configuration incrementally when a few documents change. The cost hardly depends on the unchanged documents.
+//! Updates the last configuration incrementally when a few documents change. The cost hardly
+//! depends on the unchanged documents.
 //!
-//! The usual checks run on the changed documents and on related ones ([`Link`]): documents that define a name which a changed one uses, use
-//! a name which it defines, have routes with the same paths, or affect all documents. The checks run twice, before and after the change. If
-//! both runs have the same findings, those of a full check would be unchanged too, so only the changed documents' parts are replaced. In
-//! case of doubt, all documents are checked instead. A route keeps its `index` while other routes are added and removed.
+//! The usual checks run on the changed documents and on related ones ([`Link`]): documents that
+//! define a name which a changed one uses, use a name which it defines, have routes with the same
+//! paths, or affect all documents. The checks run twice, before and after the change. If both runs
+//! have the same findings, those of a full check would be unchanged too, so only the changed
+//! documents' parts are replaced. In case of doubt, all documents are checked instead. A route
+//! keeps its `index` while other routes are added and removed.
 
 mod assembled;
 
@@ -18,19 +21,22 @@ use std::{
     sync::Arc,
 };
 
-/// The minimum number of documents for an incremental update. With fewer, checking all of them is as fast.
+/// The minimum number of documents for an incremental update. With fewer, checking all of them is
+/// as fast.
 pub(super) const DOCUMENTS_MIN: usize = 8;
 
-/// The maximum number of validation passes in one incremental configuration update. Each pass may find further documents that have to be
-/// checked with the changed ones.
+/// The maximum number of validation passes in one incremental configuration update. Each pass may
+/// find further documents that have to be checked with the changed ones.
 const RUNS_MAX: usize = 4;
 
-/// After this many incremental updates, all documents are checked again, which lets the cache forget what is no longer used.
+/// After this many incremental updates, all documents are checked again, which lets the cache
+/// forget what is no longer used.
 const AMENDMENTS_MAX: u32 = 1_000;
 
 type Names = BTreeSet<Arc<str>>;
 
-/// The last assembled configuration, with an index from each dependency (`Link`) to the documents that have it.
+/// The last assembled configuration, with an index from each dependency (`Link`) to the documents
+/// that have it.
 pub(super) struct Latest {
     whole: Assembled,
     index: HashMap<Link, Names>,
@@ -38,8 +44,8 @@ pub(super) struct Latest {
 }
 
 impl Latest {
-    /// Keeps a configuration as the base of incremental updates, if it can be one. Must be called right after it was built from its
-    /// documents.
+    /// Keeps a configuration as the base of incremental updates, if it can be one. Must be called
+    /// right after it was built from its documents.
     pub(super) fn of(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
         let is_plain =
             !outcome.has_moved_problems && outcome.loaded.gateway.as_ref()?.objects.is_none();
@@ -60,8 +66,8 @@ impl Latest {
         })
     }
 
-    /// Updates the last configuration incrementally to the documents in `sources`. Returns `None`, and leaves it unchanged, if all
-    /// documents have to be checked.
+    /// Updates the last configuration incrementally to the documents in `sources`. Returns `None`,
+    /// and leaves it unchanged, if all documents have to be checked.
     pub(super) fn amend(
         &mut self,
         sources: Sources<'_>,
@@ -176,9 +182,9 @@ impl Latest {
         self.index.get(link).into_iter().flatten()
     }
 
-    /// Returns the configuration documents that every incremental update checks: the changed ones, `main`, and those that affect all
-    /// others. It adds one unchanged document with `cors` and one with a service of Kubernetes pods, because the checks only ask whether
-    /// any exists.
+    /// Returns the configuration documents that every incremental update checks: the changed ones,
+    /// `main`, and those that affect all others. It adds one unchanged document with `cors` and one
+    /// with a service of Kubernetes pods, because the checks only ask whether any exists.
     fn always_near(&self, changed: &Names) -> Names {
         let samples = [Link::HasCors, Link::HasPods]
             .map(|link| self.with(&link).find(|name| !changed.contains(*name)));
@@ -198,8 +204,9 @@ impl Latest {
             .collect()
     }
 
-    /// Adds to `near` the configuration documents that share a service or limit name or a route path with the `changed` ones, as those are
-    /// in `version`. Those that use their definitions are also added to `dependents`. Returns `None` if all documents have to be checked.
+    /// Adds to `near` the configuration documents that share a service or limit name or a route
+    /// path with the `changed` ones, as those are in `version`. Those that use their definitions
+    /// are also added to `dependents`. Returns `None` if all documents have to be checked.
     fn add_neighbours(
         &self,
         version: &Assembled,
@@ -236,8 +243,9 @@ impl Latest {
         Some(())
     }
 
-    /// Whether a configuration document that is not in `changed` has a route whose id may clash with that of `route`: the same id, or one
-    /// made by appending a number to the same base, as in `base-2`.
+    /// Whether a configuration document that is not in `changed` has a route whose id may clash
+    /// with that of `route`: the same id, or one made by appending a number to the same base, as in
+    /// `base-2`.
     fn shares_id(&self, route: &Route, changed: &Names) -> bool {
         let id = route.id.as_str();
         let is_other = |document: &str| !changed.contains(document);
@@ -268,8 +276,9 @@ impl Latest {
         }
     }
 
-    /// Whether a change of some documents leaves the rest of the configuration as it is, so that an incremental update is safe. Compares
-    /// what the checks of the related documents have found `before` and `after` the change.
+    /// Whether a change of some documents leaves the rest of the configuration as it is, so that an
+    /// incremental update is safe. Compares what the checks of the related documents have found
+    /// `before` and `after` the change.
     fn is_local(
         &self,
         before: &Assembled,
@@ -341,8 +350,8 @@ impl Latest {
     }
 }
 
-/// Whether a problem with two source locations would be reported at the second, because only that is in a configuration document that is
-/// being changed.
+/// Whether a problem with two source locations would be reported at the second, because only that
+/// is in a configuration document that is being changed.
 fn is_moved(problem: &ConfigProblem, changed: &[Arc<str>]) -> bool {
     let is_changed = |place: &crate::SourceLocation| {
         place
@@ -352,7 +361,8 @@ fn is_moved(problem: &ConfigProblem, changed: &[Arc<str>]) -> bool {
     problem.also.iter().any(is_changed) && !is_changed(&problem.place)
 }
 
-/// Returns the names of the documents that are added, removed or changed. `None` if `new` is not sorted by name, as `old` is.
+/// Returns the names of the documents that are added, removed or changed. `None` if `new` is not
+/// sorted by name, as `old` is.
 fn differing(mut old: &[Document], new: &[Document]) -> Option<Names> {
     let mut names = Names::new();
     for (at, document) in new.iter().enumerate() {

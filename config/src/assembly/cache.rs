@@ -1,6 +1,8 @@
-//! Caches configuration documents that have been read and checked, and decides which of them can be used again.
+//! Caches configuration documents that have been read and checked, and decides which of them can be
+//! used again.
 //!
-//! Checks of proposed changes alternate with builds of the served configuration, so a few versions of each document are kept.
+//! Checks of proposed changes alternate with builds of the served configuration, so a few versions
+//! of each document are kept.
 
 use super::amendment::Latest;
 use crate::{
@@ -17,17 +19,20 @@ use std::{
     sync::Arc,
 };
 
-/// How many checked versions of one configuration document are cached: the served one, one on trial, and a draft.
+/// How many checked versions of one configuration document are cached: the served one, one on
+/// trial, and a draft.
 const VERSIONS_MAX: usize = 3;
-/// A cached version of a configuration document is forgotten after this many full builds of the configuration that did not use it.
+/// A cached version of a configuration document is forgotten after this many full builds of the
+/// configuration that did not use it.
 const UNUSED_MAX: u64 = 16;
 
 #[derive(Default)]
 pub(super) struct DocumentCache {
-    /// The path of the node's own configuration file and the external inputs read for it. The cache is cleared when these change, because
-    /// any document may then be judged differently.
+    /// The path of the node's own configuration file and the external inputs read for it. The cache
+    /// is cleared when these change, because any document may then be judged differently.
     own: (PathBuf, ExternalInputs),
-    /// The checked versions of each configuration document, by its name. The version that was used last comes first.
+    /// The checked versions of each configuration document, by its name. The version that was used
+    /// last comes first.
     versions: HashMap<Arc<str>, Vec<CheckedDocument>, SegmentHashBuilder>,
     pub(super) file_numbers: FileNumbers,
     assemblies: u64,
@@ -37,8 +42,8 @@ pub(super) struct DocumentCache {
     pub(super) resets: u64,
 }
 
-/// A cached configuration document whose definitions have been checked: its content, the results, and the inputs that they depend on in
-/// addition to the node's own file.
+/// A cached configuration document whose definitions have been checked: its content, the results,
+/// and the inputs that they depend on in addition to the node's own file.
 pub(super) struct CheckedDocument {
     pub(super) content: Arc<DocumentContent>,
     pub(super) inputs: ExternalInputs,
@@ -51,8 +56,9 @@ pub(super) struct CheckedDocument {
 }
 
 impl DocumentCache {
-    /// Begins a build of the configuration. Clears the cache of checked documents if the node's own file or its inputs have changed, or if
-    /// the numbers that identify source files are running out.
+    /// Begins a build of the configuration. Clears the cache of checked documents if the node's own
+    /// file or its inputs have changed, or if the numbers that identify source files are running
+    /// out.
     pub(super) fn begin(&mut self, own: PathBuf, inputs: ExternalInputs) {
         let own = (own, inputs);
         if self.own != own || self.file_numbers.is_running_out() {
@@ -77,8 +83,9 @@ impl DocumentCache {
         self.versions.remove(name);
     }
 
-    /// Takes a cached version of a configuration document out of the cache if reading and checking it again would give the same result.
-    /// `has_redis` is `None` for the document `main`, which decides whether there is Redis.
+    /// Takes a cached version of a configuration document out of the cache if reading and checking
+    /// it again would give the same result. `has_redis` is `None` for the document `main`, which
+    /// decides whether there is Redis.
     pub(super) fn take(
         &mut self,
         document: &Document,
@@ -98,7 +105,8 @@ impl DocumentCache {
         })
     }
 
-    /// Returns the services, limits and other definitions of each cached version of the configuration document `name`.
+    /// Returns the services, limits and other definitions of each cached version of the
+    /// configuration document `name`.
     pub(super) fn parts(&self, name: &str) -> impl Iterator<Item = &Part> {
         self.versions
             .get(name)
@@ -107,8 +115,8 @@ impl DocumentCache {
             .map(|known| &known.part)
     }
 
-    /// Ends a build of the configuration, and caches the documents that it has used. Only a build from all documents (`is_of_all`) evicts
-    /// unused versions.
+    /// Ends a build of the configuration, and caches the documents that it has used. Only a build
+    /// from all documents (`is_of_all`) evicts unused versions.
     pub(super) fn end<'d>(
         &mut self,
         used: impl Iterator<Item = (&'d Document, CheckedDocument)>,

@@ -1,9 +1,10 @@
-//! Decides what a node falls back to when it cannot serve the current version of a configuration document. Each document is handled
-//! separately.
+//! Decides what a node falls back to when it cannot serve the current version of a configuration
+//! document. Each document is handled separately.
 //!
-//! A document with an error on this node is first *kept*: the node goes on serving the previous version, with the secrets that it had then.
-//! If there is no such version, or it fails too, the document is *closed*: its routes still match their requests and answer 503
-//! (`check/closed.rs`). The node's `live/snapshot/closed_routes.rs` refuses those requests.
+//! A document with an error on this node is first *kept*: the node goes on serving the previous
+//! version, with the secrets that it had then. If there is no such version, or it fails too, the
+//! document is *closed*: its routes still match their requests and answer 503 (`check/closed.rs`).
+//! The node's `live/snapshot/closed_routes.rs` refuses those requests.
 
 use crate::{
     ConfigProblem, Document, GatewayConfig, HeldDocument, HeldDocuments, HeldState, MAIN_DOCUMENT,
@@ -15,21 +16,24 @@ use std::{
     sync::Arc,
 };
 
-/// What a node may fall back on when a configuration document cannot be served in its current version.
+/// What a node may fall back on when a configuration document cannot be served in its current
+/// version.
 #[derive(Clone, Copy)]
 pub struct Fallbacks<'a> {
     /// The configuration that the node serves now.
     pub served: &'a GatewayConfig,
-    /// The configuration documents that passed the checks, but of which the node could not start some part, each with the error. A document
-    /// that is listed twice has also failed in the previous version to which it fell back.
+    /// The configuration documents that passed the checks, but of which the node could not start
+    /// some part, each with the error. A document that is listed twice has also failed in the
+    /// previous version to which it fell back.
     pub unprepared: &'a [(Arc<str>, String)],
-    /// The documents that are being changed, sorted by name. An error in one of them is an error of the whole configuration.
+    /// The documents that are being changed, sorted by name. An error in one of them is an error of
+    /// the whole configuration.
     pub changed: &'a [Arc<str>],
 }
 
 impl HeldDocuments {
-    /// Makes a configuration document with an error fall back by one step: to the version that the node serves now, if there is one, and
-    /// otherwise, or on a second call, to answering 503.
+    /// Makes a configuration document with an error fall back by one step: to the version that the
+    /// node serves now, if there is one, and otherwise, or on a second call, to answering 503.
     pub(super) fn lower(&mut self, document: &str, why: String, served: &GatewayConfig) {
         let can_be_kept = served.carried.content(document).is_some()
             && !served.held.is(document, HeldState::Closed);
@@ -47,8 +51,8 @@ impl HeldDocuments {
             .or_insert(first);
     }
 
-    /// Makes each configuration document that has caused one of these errors fall back by one step: to its served version, or else to
-    /// answering 503. Returns `false` if that cannot help.
+    /// Makes each configuration document that has caused one of these errors fall back by one step:
+    /// to its served version, or else to answering 503. Returns `false` if that cannot help.
     pub(super) fn lower_causes(
         &mut self,
         problems: &[ConfigProblem],
@@ -78,8 +82,9 @@ impl HeldDocuments {
         true
     }
 
-    /// Returns the configuration document that has to fall back because of an error. Of two that conflict, that is the one already kept in
-    /// an older version, and otherwise the one that is being changed.
+    /// Returns the configuration document that has to fall back because of an error. Of two that
+    /// conflict, that is the one already kept in an older version, and otherwise the one that is
+    /// being changed.
     fn cause<'p>(&self, error: &'p ConfigProblem, changed: &[Arc<str>]) -> Option<&'p str> {
         let involved = [&error.place]
             .into_iter()
@@ -93,8 +98,8 @@ impl HeldDocuments {
         })
     }
 
-    /// Returns the configuration documents to build from: the served version of each that has fallen back to it, and the current version of
-    /// all others.
+    /// Returns the configuration documents to build from: the served version of each that has
+    /// fallen back to it, and the current version of all others.
     pub(super) fn versions<'d>(
         &self,
         documents: &'d [Document],

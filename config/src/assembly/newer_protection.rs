@@ -1,7 +1,8 @@
-//! Decides which requests a node must not serve with an older version of a document, because the current version protects them more.
+//! Decides which requests a node must not serve with an older version of a document, because the
+//! current version protects them more.
 //!
-//! Both versions are read without secrets, so that the node can compare them even if a secret is missing. The node's
-//! `live/snapshot/closed_routes.rs` refuses those requests.
+//! Both versions are read without secrets, so that the node can compare them even if a secret is
+//! missing. The node's `live/snapshot/closed_routes.rs` refuses those requests.
 
 use crate::{GatewayConfig, MAIN_DOCUMENT, Route, RouteId, RoutingRequest};
 use std::{
@@ -9,8 +10,9 @@ use std::{
     sync::Arc,
 };
 
-/// A configuration that was read without secrets, to compare its access restrictions with another's. `guessed` has the documents that need
-/// a value from the node which was not available, so that their restrictions are uncertain.
+/// A configuration that was read without secrets, to compare its access restrictions with
+/// another's. `guessed` has the documents that need a value from the node which was not available,
+/// so that their restrictions are uncertain.
 pub(super) struct Outline {
     pub(super) gateway: GatewayConfig,
     pub(super) guessed: BTreeSet<Arc<str>>,
@@ -20,16 +22,18 @@ pub(super) struct Outline {
 pub struct NewerProtection {
     /// The documents that are not served in their current version.
     outdated: BTreeSet<Arc<str>>,
-    /// The configuration documents that are served in an outdated version, and whose access restrictions the node cannot determine.
+    /// The configuration documents that are served in an outdated version, and whose access
+    /// restrictions the node cannot determine.
     unknown: BTreeSet<Arc<str>>,
     current: Option<GatewayConfig>,
-    /// The routes whose access checks in the served, outdated configuration are at least as strict as in the current one.
+    /// The routes whose access checks in the served, outdated configuration are at least as strict
+    /// as in the current one.
     covered: HashSet<RouteId>,
 }
 
 impl NewerProtection {
-    /// Compares the access restrictions of two configurations: `outlines` has the configuration of the served documents, then that of the
-    /// current ones.
+    /// Compares the access restrictions of two configurations: `outlines` has the configuration of
+    /// the served documents, then that of the current ones.
     pub(super) fn new(outdated: BTreeSet<Arc<str>>, outlines: Option<[Outline; 2]>) -> Self {
         let Some([served, current]) = outlines else {
             return Self {
@@ -68,14 +72,15 @@ impl NewerProtection {
         }
     }
 
-    /// Whether all requests have to be refused, because the node serves an outdated version of the configuration document `main` and cannot
-    /// tell whether the current version restricts access more.
+    /// Whether all requests have to be refused, because the node serves an outdated version of the
+    /// configuration document `main` and cannot tell whether the current version restricts access
+    /// more.
     pub fn closes_all(&self) -> bool {
         self.unknown.contains(MAIN_DOCUMENT)
     }
 
-    /// Whether the served `route` must refuse this request, because the current version of its configuration document, which the node
-    /// cannot serve, may restrict access more.
+    /// Whether the served `route` must refuse this request, because the current version of its
+    /// configuration document, which the node cannot serve, may restrict access more.
     pub fn closes(&self, route: &Route, request: &RoutingRequest<'_>) -> bool {
         let depends_on = |documents: &BTreeSet<Arc<str>>, route: &Route| {
             documents.contains(MAIN_DOCUMENT)

@@ -1,5 +1,5 @@
-//! Decides how strictly strings are validated against their `format`. Frameworks, their clients and browsers write some formats differently
-//! from what JSON Schema specifies.
+//! Decides how strictly strings are validated against their `format`. Frameworks, their clients and
+//! browsers write some formats differently from what JSON Schema specifies.
 
 use regex::Regex;
 use serde::Serialize;
@@ -31,7 +31,8 @@ impl FormatRules {
     }
 }
 
-/// Returns the lenient check for a string format; `None` if the format has no other form than that of its standard.
+/// Returns the lenient check for a string format; `None` if the format has no other form than that
+/// of its standard.
 pub(super) fn lenient_check(format: &str) -> Option<fn(&str) -> bool> {
     Some(match format {
         "time" => is_time,
@@ -74,7 +75,8 @@ fn is_time(text: &str) -> bool {
     TIME.is_match(text)
 }
 
-/// Whether a string is a duration: as in ISO 8601 with a sign and fractions, as in Django and .NET, or in seconds as in Protocol Buffers.
+/// Whether a string is a duration: as in ISO 8601 with a sign and fractions, as in Django and .NET,
+/// or in seconds as in Protocol Buffers.
 fn is_duration(text: &str) -> bool {
     static DURATION: LazyLock<Regex> = LazyLock::new(|| {
         let pattern = "^[+-]?(P(#Y)?(#M)?(#W)?(#D)?(T(#H)?(#M)?(#S)?)?|([0-9]+[ \

@@ -1,4 +1,5 @@
-//! Holds a JSON or YAML file together with the local files that its `$ref`s point to, and resolves these references.
+//! Holds a JSON or YAML file together with the local files that its `$ref`s point to, and resolves
+//! these references.
 
 use super::yaml;
 use crate::{percent, problem::FileMistake, strip_bom, without_dots};
@@ -12,10 +13,12 @@ use std::{
 /// The maximum length of a chain of `$ref`s in which each leads to the next.
 const CHAIN_MAX: usize = 32;
 
-/// A JSON or YAML file and all local files that it refers to, by their paths relative to the configuration's directory.
+/// A JSON or YAML file and all local files that it refers to, by their paths relative to the
+/// configuration's directory.
 pub struct JsonFiles {
     pub(crate) main: PathBuf,
-    /// The parsed files by path. The error says why a file cannot be read. That matters only if a reference to it is followed.
+    /// The parsed files by path. The error says why a file cannot be read. That matters only if a
+    /// reference to it is followed.
     pub(crate) files: BTreeMap<PathBuf, Result<Arc<ParsedFile>, String>>,
     pub(crate) hash: u64,
 }
@@ -83,7 +86,8 @@ impl<'f> Located<'f> {
             .map(move |value| self.with(value))
     }
 
-    /// Returns the value that a `$ref` in this file points to. The error is a sentence for the operator.
+    /// Returns the value that a `$ref` in this file points to. The error is a sentence for the
+    /// operator.
     pub(crate) fn follow(self, reference: &str) -> Result<Self, String> {
         let (name, pointer) = reference.split_once('#').unwrap_or((reference, ""));
         let file = match name {
@@ -117,7 +121,8 @@ impl<'f> Located<'f> {
 }
 
 impl JsonFiles {
-    /// Bundles all files into one JSON value: the main file, with the others below `$files` and with references rewritten to point there.
+    /// Bundles all files into one JSON value: the main file, with the others below `$files` and
+    /// with references rewritten to point there.
     pub(super) fn bundled(&self) -> Value {
         let readable: Vec<_> = self
             .files

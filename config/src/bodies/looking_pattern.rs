@@ -1,7 +1,8 @@
-//! Matches regular expressions with lookahead, lookbehind or backreferences. These need a backtracking engine, which has no time limit, so
-//! all matches for one value share a work budget.
+//! Matches regular expressions with lookahead, lookbehind or backreferences. These need a
+//! backtracking engine, which has no time limit, so all matches for one value share a work budget.
 //!
-//! In a schema, such a pattern is represented as a format whose name is [`FORMAT_START`] followed by the pattern.
+//! In a schema, such a pattern is represented as a format whose name is [`FORMAT_START`] followed
+//! by the pattern.
 
 use jsonschema::{PatternOptions, Validator, error::ValidationErrorKind};
 use serde_json::json;
@@ -9,11 +10,12 @@ use std::cell::Cell;
 
 pub(super) const FORMAT_START: &str = "pattern ";
 
-/// The backtracking limits of the regex engine: for the first attempt to match, and for further ones.
+/// The backtracking limits of the regex engine: for the first attempt to match, and for further
+/// ones.
 const STEPS: [usize; 3] = [32, 1024, 16_384];
 
-/// The limit on the work of backtracking regexes while one value is validated against a schema, in bytes that are examined. The first
-/// attempt to match a short string is not counted.
+/// The limit on the work of backtracking regexes while one value is validated against a schema, in
+/// bytes that are examined. The first attempt to match a short string is not counted.
 const WORK_MAX: usize = 1 << 25;
 
 thread_local! {
@@ -22,7 +24,8 @@ thread_local! {
 
 pub(super) struct LookingPattern(Vec<Validator>);
 
-/// Resets this thread's work budget for backtracking regexes. Must be called before each value is validated against a schema.
+/// Resets this thread's work budget for backtracking regexes. Must be called before each value is
+/// validated against a schema.
 pub(super) fn renew_work() {
     WORK_LEFT.set(WORK_MAX);
 }
@@ -40,7 +43,8 @@ impl LookingPattern {
             .map(Self)
     }
 
-    /// Whether a string matches this backtracking regex. If matching would exceed the work budget, the string counts as not matching.
+    /// Whether a string matches this backtracking regex. If matching would exceed the work budget,
+    /// the string counts as not matching.
     pub(super) fn fits(&self, text: &str) -> bool {
         let value = json!(text);
         let length = text.len().max(16);

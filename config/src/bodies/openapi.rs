@@ -1,7 +1,9 @@
-//! Compiles an OpenAPI document into operations, each with the schemas of its parameters and its request body.
+//! Compiles an OpenAPI document into operations, each with the schemas of its parameters and its
+//! request body.
 //!
-//! Parts that cannot be validated are skipped, and listed in their operation. `schemas` converts the document's schemas to JSON Schema,
-//! `paths` finds the operation for a request, and `parameters` describes how parameter values are parsed.
+//! Parts that cannot be validated are skipped, and listed in their operation. `schemas` converts
+//! the document's schemas to JSON Schema, `paths` finds the operation for a request, and
+//! `parameters` describes how parameter values are parsed.
 
 mod parameters;
 mod paths;
@@ -22,7 +24,8 @@ use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::{collections::HashSet, fmt, sync::Arc};
 
-/// The methods of an OpenAPI path item that become operations. TRACE is missing because it is never forwarded.
+/// The methods of an OpenAPI path item that become operations. TRACE is missing because it is never
+/// forwarded.
 const METHODS: [&str; 8] = [
     "get", "head", "post", "put", "patch", "delete", "options", "query",
 ];
@@ -34,10 +37,12 @@ const NAME_MAX: usize = 120;
 /// The settings by which an OpenAPI document is compiled.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct DocumentRules {
-    /// Whether OpenAPI validation also checks form bodies, and regex patterns with lookaround or backreferences.
+    /// Whether OpenAPI validation also checks form bodies, and regex patterns with lookaround or
+    /// backreferences.
     pub thorough: bool,
     pub formats: FormatRules,
-    /// The names of OpenAPI path parameters that may span several segments, slashes included, at the end of a path.
+    /// The names of OpenAPI path parameters that may span several segments, slashes included, at
+    /// the end of a path.
     pub multi_segment: Vec<Arc<str>>,
 }
 
@@ -72,7 +77,8 @@ pub struct ApiOperation {
     pub path: ApiPath,
     pub parameters: Vec<ApiParameter>,
     pub is_body_required: bool,
-    /// The request bodies that the operation takes; empty if it describes none. Media types come before ranges such as `image/*`.
+    /// The request bodies that the operation takes; empty if it describes none. Media types come
+    /// before ranges such as `image/*`.
     pub bodies: Vec<ApiBody>,
     /// Messages about the parts of the operation that are not checked.
     pub unchecked: Vec<String>,
@@ -85,21 +91,25 @@ pub struct ApiBody {
     /// The schema by which the body is checked, if the body is JSON or there is a `form`.
     pub schema: Option<Arc<BodySchema>>,
     pub form: Option<ApiForm>,
-    /// Whether the request body is a form that OpenAPI validation would only check with the setting `thorough = true`.
+    /// Whether the request body is a form that OpenAPI validation would only check with the setting
+    /// `thorough = true`.
     pub(crate) needs_thorough: bool,
 }
 
-/// The rules by which the fields of a form body are converted to JSON, for validation against an OpenAPI schema.
+/// The rules by which the fields of a form body are converted to JSON, for validation against an
+/// OpenAPI schema.
 #[derive(Debug)]
 pub struct ApiForm {
     pub shape: Arc<ValueShape>,
-    /// The form fields that carry a whole list in one value, each with the character between the entries.
+    /// The form fields that carry a whole list in one value, each with the character between the
+    /// entries.
     pub separators: Vec<(String, char)>,
     pub is_lenient: bool,
 }
 
 impl ApiDocument {
-    /// Compiles an OpenAPI document from its parsed files. The error is a message and a hint for the operator.
+    /// Compiles an OpenAPI document from its parsed files. The error is a message and a hint for
+    /// the operator.
     pub(crate) fn of_files(
         file: &str,
         files: &JsonFiles,
@@ -191,14 +201,16 @@ impl ApiDocument {
         self.fields.binary_search_by_key(&name, |own| own).is_ok()
     }
 
-    /// Returns the index of the operation that a request is for. The error lists the methods that the request's path has.
+    /// Returns the index of the operation that a request is for. The error lists the methods that
+    /// the request's path has.
     pub fn find(&self, method: &Method, path: &str) -> Result<usize, Vec<Method>> {
         self.paths.find(method, path)
     }
 }
 
 impl ApiOperation {
-    /// Returns the operation's description of request bodies of this media type; `None` if it does not take them.
+    /// Returns the operation's description of request bodies of this media type; `None` if it does
+    /// not take them.
     pub fn body(&self, media_type: &str) -> Option<&ApiBody> {
         self.bodies
             .iter()
@@ -209,8 +221,8 @@ impl ApiOperation {
             })
     }
 
-    /// Returns the media types of this operation's request bodies for which only the `Content-Type` is checked, not the content. Within a
-    /// range such as `*/*`, JSON content is still checked.
+    /// Returns the media types of this operation's request bodies for which only the `Content-Type`
+    /// is checked, not the content. Within a range such as `*/*`, JSON content is still checked.
     pub fn checked_by_type(&self) -> impl Iterator<Item = &str> {
         let is_other = |body: &&ApiBody| {
             body.form.is_none()
@@ -222,7 +234,8 @@ impl ApiOperation {
             .map(|body| &*body.media_type)
     }
 
-    /// Whether a key in a route's `operations` names this operation: by method and path, by name, or by `operationId`.
+    /// Whether a key in a route's `operations` names this operation: by method and path, by name,
+    /// or by `operationId`.
     pub(crate) fn is_named(&self, key: &str) -> bool {
         let by_path = key
             .split_once(' ')

@@ -1,4 +1,5 @@
-//! Compiles JSON Schemas and validates bodies against them. A violation gives its location in the body, but never quotes the body's values.
+//! Compiles JSON Schemas and validates bodies against them. A violation gives its location in the
+//! body, but never quotes the body's values.
 
 use super::{
     formats::{FormatRules, Strictness, lenient_check},
@@ -14,10 +15,12 @@ use jsonschema::{
 use serde_json::{Map, Number, Value, json};
 use std::{error::Error, fmt, path::Path, sync::Arc};
 
-/// The maximum number of characters in the detail of a violation. Longer details are truncated, such as those that list an `enum`.
+/// The maximum number of characters in the detail of a violation. Longer details are truncated,
+/// such as those that list an `enum`.
 const DETAIL_MAX: usize = 200;
 
-/// A regex with lookaround or backreferences, and the name of the custom JSON Schema `format` that stands for it.
+/// A regex with lookaround or backreferences, and the name of the custom JSON Schema `format` that
+/// stands for it.
 pub(super) type LookingFormat = (String, Arc<LookingPattern>);
 
 pub struct BodySchema {
@@ -33,7 +36,8 @@ pub struct SchemaViolation {
 }
 
 impl BodySchema {
-    /// Compiles the JSON Schema in the main file, with the files that it refers to. The error is a sentence for the operator.
+    /// Compiles the JSON Schema in the main file, with the files that it refers to. The error is a
+    /// sentence for the operator.
     pub(crate) fn of_files(files: &JsonFiles, formats: &FormatRules) -> Result<Self, String> {
         let root = files.root().value;
         if root.get("openapi").is_some() {
@@ -96,14 +100,14 @@ impl BodySchema {
         })
     }
 
-    /// Returns the schema as one JSON string, whose references are pointers into itself. Its extra key `$formats` says how strictly string
-    /// formats are checked.
+    /// Returns the schema as one JSON string, whose references are pointers into itself. Its extra
+    /// key `$formats` says how strictly string formats are checked.
     pub fn source(&self) -> &str {
         &self.source
     }
 
-    /// Validates a JSON body, and returns up to `max` violations of the schema. With a `max` above 1, all are collected first, so the body
-    /// has to be short.
+    /// Validates a JSON body, and returns up to `max` violations of the schema. With a `max` above
+    /// 1, all are collected first, so the body has to be short.
     pub fn violations(&self, text: &[u8], max: usize) -> Vec<SchemaViolation> {
         let Ok(document) = JsonText::parse(text) else {
             let detail = "has a number that is too large, or half of a surrogate pair".to_string();
@@ -295,9 +299,9 @@ fn described(error: &ValidationError<'_>, max: usize) -> Vec<SchemaViolation> {
 
 const NO_ALTERNATIVE: &str = "fits none of the alternatives (anyOf, oneOf), or several of oneOf";
 
-/// Rewrites `anyOf` and `oneOf` of a schema so that they fail with one error. The library would collect those of each alternative, which
-/// for nested ones takes time and memory beyond any limit. `has_if` says whether the draft has `if`, which keeps what
-/// `unevaluatedProperties` needs.
+/// Rewrites `anyOf` and `oneOf` of a schema so that they fail with one error. The library would
+/// collect those of each alternative, which for nested ones takes time and memory beyond any limit.
+/// `has_if` says whether the draft has `if`, which keeps what `unevaluatedProperties` needs.
 pub(super) fn simplify_alternatives(schema: &mut Map<String, Value>, has_if: bool) {
     let is_null = |schema: &Value| {
         *schema == json!({ "type": "null" }) || *schema == json!({ "type": ["null"] })
@@ -375,8 +379,8 @@ fn refers_into_alternatives(value: &Value) -> bool {
     }
 }
 
-/// Returns a URI for a file, which is used only to resolve references. `..` cannot begin a URI's path, so a relative path is placed below
-/// several dummy directories.
+/// Returns a URI for a file, which is used only to resolve references. `..` cannot begin a URI's
+/// path, so a relative path is placed below several dummy directories.
 fn file_uri(path: &Path) -> String {
     let path = crate::without_dots(&Path::new("/-/-/-/-/-/-/-/-").join(path));
     format!(

@@ -1,7 +1,8 @@
-//! Rewrites the JavaScript regex syntax in a JSON Schema `pattern` that the `regex` crate would reject or interpret differently.
+//! Rewrites the JavaScript regex syntax in a JSON Schema `pattern` that the `regex` crate would
+//! reject or interpret differently.
 
-/// Rewrites a JavaScript regex for the `regex` crate. Escapes a brace that begins no repetition and a hyphen beside a class such as `\w`,
-/// and removes the backslash from `\<` and `\>`.
+/// Rewrites a JavaScript regex for the `regex` crate. Escapes a brace that begins no repetition and
+/// a hyphen beside a class such as `\w`, and removes the backslash from `\<` and `\>`.
 pub(super) fn strict_pattern(pattern: &str) -> String {
     let is_class = |text: &str| {
         matches!(

@@ -1,5 +1,5 @@
-//! Templates that render a request or response body. `escape` escapes the inserted values, and `mistakes` finds errors that would make
-//! every rendering fail.
+//! Templates that render a request or response body. `escape` escapes the inserted values, and
+//! `mistakes` finds errors that would make every rendering fail.
 
 mod escape;
 mod mistakes;
@@ -53,8 +53,8 @@ pub struct BodyTemplate {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TemplateFailure {
     OutOfFuel,
-    /// The input values do not fit what the body template does with them. The message `what` is for callers, the location `place` for
-    /// operators.
+    /// The input values do not fit what the body template does with them. The message `what` is for
+    /// callers, the location `place` for operators.
     Values {
         what: String,
         place: String,
@@ -66,7 +66,8 @@ pub enum TemplateFailure {
 }
 
 impl BodyFormat {
-    /// Returns the format of bodies of a media type, if it is JSON, a form or XML. `media_type` has no parameters, and is in lower case.
+    /// Returns the format of bodies of a media type, if it is JSON, a form or XML. `media_type` has
+    /// no parameters, and is in lower case.
     pub fn of_media_type(media_type: &str) -> Option<Self> {
         match media_type {
             "application/json" | "text/json" => Some(Self::Json),
@@ -92,7 +93,8 @@ impl BodyFormat {
 }
 
 impl BodyTemplate {
-    /// Compiles a body template, or returns its mistakes. `path` is the route's match, whose captures the template may name.
+    /// Compiles a body template, or returns its mistakes. `path` is the route's match, whose
+    /// captures the template may name.
     pub(crate) fn compile(
         (file, source): (Arc<str>, Arc<str>),
         (content_type, format): (HeaderValue, BodyFormat),
@@ -139,7 +141,8 @@ impl BodyTemplate {
             .filter(|name| matches!(*name, "claim" | "key" | "plan") || name.starts_with("client"))
     }
 
-    /// Renders the body, with at most `fuel` units of work. One unit is a step of the template, or 64 bytes of output.
+    /// Renders the body, with at most `fuel` units of work. One unit is a step of the template, or
+    /// 64 bytes of output.
     pub fn render(&self, variables: Value, fuel: u64) -> Result<String, TemplateFailure> {
         let mut environment = self.environment.clone();
         environment.set_fuel(Some(fuel));

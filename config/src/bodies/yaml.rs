@@ -1,6 +1,7 @@
 //! Parses YAML into JSON values, with limits on the size of the result.
 //!
-//! `shoal keys import` has its own serde visitor, because there the field name decides whether a scalar is kept exactly as written.
+//! `shoal keys import` has its own serde visitor, because there the field name decides whether a
+//! scalar is kept exactly as written.
 
 use crate::problem::FileMistake;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -8,13 +9,13 @@ use serde_json::{Map, Value};
 use serde_saphyr::{NonFiniteFloatPolicy, UserMessageFormatter};
 use std::fmt;
 
-/// The limits on what YAML aliases may add to a file, in values and in bytes. A few lines of aliases of aliases could otherwise fill all
-/// memory.
+/// The limits on what YAML aliases may add to a file, in values and in bytes. A few lines of
+/// aliases of aliases could otherwise fill all memory.
 const ALIASED_VALUES_MAX: usize = 1_000_000;
 const ALIASED_BYTES_MAX: usize = 64 << 20;
 
-/// Returns the parser options for YAML of this length, with limits on what its aliases expand to. An error quotes no line, which may have a
-/// secret.
+/// Returns the parser options for YAML of this length, with limits on what its aliases expand to.
+/// An error quotes no line, which may have a secret.
 pub fn yaml_options(length: usize) -> serde_saphyr::Options {
     // No value takes less than a byte, so these bounds refuse only what aliases add.
     let values = length + ALIASED_VALUES_MAX;
@@ -33,7 +34,8 @@ pub fn yaml_options(length: usize) -> serde_saphyr::Options {
     }
 }
 
-/// Rewordings of the YAML parser's errors: a part of a message that only a programmer would understand, its replacement, and a hint.
+/// Rewordings of the YAML parser's errors: a part of a message that only a programmer would
+/// understand, its replacement, and a hint.
 const REWORDED: [(&str, &str, &str); 7] = [
     (
         "too large or too complex",
@@ -74,7 +76,8 @@ const REWORDED: [(&str, &str, &str); 7] = [
 
 pub(super) fn parse(text: &str) -> Result<Value, FileMistake> {
     let mut options = yaml_options(text.len());
-    // OpenAPI asks for YAML 1.2, in which `no` and `on` are text. Codes such as `01` are meant as texts, too.
+    // OpenAPI asks for YAML 1.2, in which `no` and `on` are text. Codes such as `01` are meant as
+    // texts, too.
     options.strict_booleans = true;
     options.leading_zero_numbers_as_strings = true;
     serde_saphyr::from_str_with_options(text, options)
@@ -98,8 +101,8 @@ pub(super) fn parse(text: &str) -> Result<Value, FileMistake> {
         })
 }
 
-/// A JSON value that is read from YAML. A number beyond 64 bits becomes the nearest float, as when JSON is read: published documents have
-/// such limits.
+/// A JSON value that is read from YAML. A number beyond 64 bits becomes the nearest float, as when
+/// JSON is read: published documents have such limits.
 struct AnyValue(Value);
 
 impl<'de> Deserialize<'de> for AnyValue {

@@ -15,7 +15,8 @@ use strum::VariantNames;
 
 const COMBINED: &str = r#"{client_ip} - {client} [{time}] "{method} {target} {proto}" {status} {bytes_out} "{header.referer}" "{ua}""#;
 
-/// Checks `format` and `fields` of the access log, and returns its format. Returns `None` for the default line, and after an error.
+/// Checks `format` and `fields` of the access log, and returns its format. Returns `None` for the
+/// default line, and after an error.
 pub(super) fn format(log: &AccessLogTable, r: &mut ConfigReader<'_>) -> Option<AccessLogFormat> {
     let Spanned { value: format, at } = &log.format;
     match (&**format, &log.fields) {
@@ -101,8 +102,8 @@ pub(super) fn fields(
     fields
 }
 
-/// Parses the template of an access log line or field. Reports what looks like a placeholder but is unknown, because every line would
-/// contain it.
+/// Parses the template of an access log line or field. Reports what looks like a placeholder but is
+/// unknown, because every line would contain it.
 fn template(text: &str, at: Span, r: &mut ConfigReader<'_>) -> LogTemplate {
     let (mut parts, mut known, mut done) = (Vec::new(), Vec::new(), 0);
     for (open, _) in text.match_indices('{') {

@@ -1,4 +1,5 @@
-//! Checks `[acme]` and the host names in `tls.acme`, and that the node meets the requirements for ordering certificates.
+//! Checks `[acme]` and the host names in `tls.acme`, and that the node meets the requirements for
+//! ordering certificates.
 
 use super::{Definitions, provider};
 use crate::{
@@ -19,7 +20,8 @@ const NAMES_MAX: usize = 1_000;
 /// The longest name in DNS.
 const NAME_LENGTH_MAX: usize = 253;
 
-/// Checks the names in a listener's `tls.acme`, and returns them in lower case and without duplicates.
+/// Checks the names in a listener's `tls.acme`, and returns them in lower case and without
+/// duplicates.
 pub(super) fn names(written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>) -> Vec<Arc<str>> {
     let mut names: Vec<Arc<str>> = Vec::new();
     for text in written {
@@ -58,8 +60,8 @@ pub(super) fn names(written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>) -> 
     names
 }
 
-/// Checks `[acme]` and tells all listeners for which names they answer challenges. Returns `None` if no listener has names in `tls.acme`,
-/// or after an error.
+/// Checks `[acme]` and tells all listeners for which names they answer challenges. Returns `None`
+/// if no listener has names in `tls.acme`, or after an error.
 pub(super) fn acme(
     table: Option<Spanned<AcmeTable>>,
     listeners: &mut Definitions<ListenerConfig>,

@@ -1,4 +1,5 @@
-//! Checks `[[config.allow]]`, and collects the node's private resources, which no entry can grant to a configuration document.
+//! Checks `[[config.allow]]`, and collects the node's private resources, which no entry can grant
+//! to a configuration document.
 
 use super::NodeSections;
 use crate::{
@@ -12,7 +13,8 @@ use crate::{
 };
 use std::{path::Path, sync::Arc};
 
-/// The keys of `[admin]` and `[cluster]` whose files and environment variables are not secret. Those of all other keys count as secret.
+/// The keys of `[admin]` and `[cluster]` whose files and environment variables are not secret.
+/// Those of all other keys count as secret.
 const PUBLIC_KEYS: [&str; 4] = ["cert", "ca", "client_ca", "advertise"];
 
 pub(super) fn allowance(table: &AllowTable, r: &mut ConfigReader<'_>) -> Allowance {
@@ -75,9 +77,10 @@ impl NodeSections {
         self.config.source == ConfigOrigin::File
     }
 
-    /// Decides which of the node's resources, such as files and environment variables, configuration documents may name. Must be called
-    /// after the node's own files have been read, and before any document. `served` has the resources that those files name; the ones named
-    /// by shared sections, such as routes, are allowed too.
+    /// Decides which of the node's resources, such as files and environment variables,
+    /// configuration documents may name. Must be called after the node's own files have been read,
+    /// and before any document. `served` has the resources that those files name; the ones named by
+    /// shared sections, such as routes, are allowed too.
     pub(crate) fn set_allowances(&mut self, served: Vec<OwnResource>, r: &mut ConfigReader<'_>) {
         self.config.allowances = Arc::new(self.allowances(served, r));
         r.permissions.allowances = Arc::clone(&self.config.allowances);
@@ -132,7 +135,8 @@ impl NodeSections {
         allowances
     }
 
-    /// Whether the setting at this path of keys is a secret that lets its holder act as an operator or as a node.
+    /// Whether the setting at this path of keys is a secret that lets its holder act as an operator
+    /// or as a node.
     fn is_secret(&self, keys: &[String]) -> bool {
         match keys {
             // The reader of an address is below the key that it is the value of.

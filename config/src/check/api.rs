@@ -19,7 +19,8 @@ use std::{collections::HashMap, sync::Arc};
 /// The name of the path capture in a route's `match` that holds the API version.
 const CAPTURE: &str = "version";
 
-/// A checked definition of a versioned API, with the raw tables of its versions. Each route reads those with its own path captures.
+/// A checked definition of a versioned API, with the raw tables of its versions. Each route reads
+/// those with its own path captures.
 pub(super) struct ApiDefinition {
     pub(super) config: Arc<ApiConfig>,
     tables: Vec<Spanned<ApiVersionTable>>,
@@ -149,14 +150,16 @@ fn check_end(table: &Spanned<ApiVersionTable>, r: &mut ConfigReader<'_>) {
     }
 }
 
-/// Returns the service of an API's default version, or else of its first. The route is checked with that service like any other route.
+/// Returns the service of an API's default version, or else of its first. The route is checked with
+/// that service like any other route.
 pub(super) fn default_service(definition: &ApiDefinition) -> Option<Spanned<Arc<str>>> {
     definition.tables[definition.config.default.unwrap_or_default()]
         .service
         .clone()
 }
 
-/// Builds a copy of the route `base` for each version of its API. `base` forwards to the service of one of these versions.
+/// Builds a copy of the route `base` for each version of its API. `base` forwards to the service of
+/// one of these versions.
 pub(super) fn versions(
     base: &Route,
     base_table: &RouteTable,
@@ -276,7 +279,8 @@ pub(super) fn versions(
     })
 }
 
-/// Returns the response headers that describe an API version: `Deprecation`, `Sunset`, `Link` and `Vary`.
+/// Returns the response headers that describe an API version: `Deprecation`, `Sunset`, `Link` and
+/// `Vary`.
 fn announcements(version: &ApiVersion, vary: &[HeaderName]) -> Vec<(HeaderName, HeaderValue)> {
     let fixed =
         |text: String| HeaderValue::try_from(text).expect("dates and links are header values");

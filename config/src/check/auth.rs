@@ -1,4 +1,5 @@
-//! Checks the authentication providers of each route, and the scopes, roles and claims that the route requires of callers.
+//! Checks the authentication providers of each route, and the scopes, roles and claims that the
+//! route requires of callers.
 
 use super::{ConfigDefinitions, webhook};
 use crate::{
@@ -13,8 +14,9 @@ use std::sync::Arc;
 /// The value of `auth` for a route without authentication.
 pub(super) const NONE: &str = "none";
 
-/// Returns the authentication providers of a route. Without `auth`, the route gets all providers: a route is open only if the file says so.
-/// That is an error if there are several and they differ in type or verify webhooks.
+/// Returns the authentication providers of a route. Without `auth`, the route gets all providers: a
+/// route is open only if the file says so. That is an error if there are several and they differ in
+/// type or verify webhooks.
 pub(super) fn route_providers(
     table: &RouteTable,
     known: &mut ConfigDefinitions,
@@ -121,8 +123,8 @@ pub(super) fn rule(table: &RouteTable) -> AuthRule {
         .map_or(AuthRule::Any, |written| written.rule)
 }
 
-/// Reports `scopes`, `roles` and `claims` on a route that lets callers without a credential pass. `auth` is the keyword that lets them
-/// pass.
+/// Reports `scopes`, `roles` and `claims` on a route that lets callers without a credential pass.
+/// `auth` is the keyword that lets them pass.
 fn report_access_rules(table: &RouteTable, auth: &str, auth_at: Span, r: &mut ConfigReader<'_>) {
     let needs = [
         ("scopes", table.scopes.0.values.is_empty(), table.scopes.at),
@@ -141,8 +143,9 @@ fn report_access_rules(table: &RouteTable, auth: &str, auth_at: Span, r: &mut Co
     }
 }
 
-/// Checks and returns the scopes, roles and claims that a route requires of its callers. Claims are in tokens, and roles also in the
-/// answers of external services, so some provider of the route has to be of that kind.
+/// Checks and returns the scopes, roles and claims that a route requires of its callers. Claims are
+/// in tokens, and roles also in the answers of external services, so some provider of the route has
+/// to be of that kind.
 pub(super) fn access_rules(
     table: &RouteTable,
     providers: &[Arc<AuthProvider>],
@@ -230,7 +233,8 @@ pub(super) fn access_rules(
     }
 }
 
-/// Warns if callers without a plan have no limit on a route, and if no limit names the default `plan` of an auth provider.
+/// Warns if callers without a plan have no limit on a route, and if no limit names the default
+/// `plan` of an auth provider.
 pub(super) fn check_plans(
     routes: &[Arc<Route>],
     known: &ConfigDefinitions,
@@ -318,7 +322,8 @@ pub(super) fn check_plans(
     }
 }
 
-/// Warns of routes that accept client certificates, if none of their listeners asks for one, or if these trust different CAs.
+/// Warns of routes that accept client certificates, if none of their listeners asks for one, or if
+/// these trust different CAs.
 pub(super) fn check_certificate_listeners(
     routes: &[Arc<Route>],
     known: &ConfigDefinitions,

@@ -79,7 +79,8 @@ pub(super) fn rule(
     })
 }
 
-/// Returns the ban rules. Reports too many rules, and route ids that do not exist. `routes` is `None` if not all routes are known.
+/// Returns the ban rules. Reports too many rules, and route ids that do not exist. `routes` is
+/// `None` if not all routes are known.
 pub(super) fn rules(
     defined: Definitions<BanRule>,
     routes: Option<&[Arc<Route>]>,

@@ -18,7 +18,8 @@ use http::HeaderValue;
 use serde_json::json;
 use std::sync::Arc;
 
-/// Returns the steps that change the body of a request or of a response, in their order: JSON edits, then a template.
+/// Returns the steps that change the body of a request or of a response, in their order: JSON
+/// edits, then a template.
 pub(super) fn steps(
     json: &Option<Spanned<Box<JsonTable>>>,
     body: &Option<Spanned<Box<TemplateTable>>>,
@@ -302,7 +303,8 @@ fn compile(
     Some(template)
 }
 
-/// Warns of settings that check or change bodies on a route that forwards to no service, where they have no effect.
+/// Warns of settings that check or change bodies on a route that forwards to no service, where they
+/// have no effect.
 pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut ConfigReader<'_>) {
     if matches!(route.action, RouteAction::Forward(_)) {
         return;
@@ -326,8 +328,8 @@ pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut C
     }
 }
 
-/// Reports an API version or an operation that changes the body after the route's own template, if it cannot read the format that the
-/// template writes.
+/// Reports an API version or an operation that changes the body after the route's own template, if
+/// it cannot read the format that the template writes.
 pub(super) fn check_order(steps: &[BodyStep], at: Span, r: &mut ConfigReader<'_>) {
     let is_unreadable = |pair: &[BodyStep]| match pair {
         [BodyStep::Template(first), BodyStep::Json(_)] => first.format != BodyFormat::Json,

@@ -1,4 +1,5 @@
-//! Checks the cipher suites of a listener. They may be given by their IANA or OpenSSL names, and be separated by colons as in nginx.
+//! Checks the cipher suites of a listener. They may be given by their IANA or OpenSSL names, and be
+//! separated by colons as in nginx.
 
 use crate::{
     CipherSuite, TlsVersion,
@@ -8,7 +9,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Returns the cipher suites that a listener allows. A list without a TLS 1.3 suite restricts only TLS 1.2, as nginx's `ssl_ciphers` does.
+/// Returns the cipher suites that a listener allows. A list without a TLS 1.3 suite restricts only
+/// TLS 1.2, as nginx's `ssl_ciphers` does.
 pub(super) fn ciphers(
     written: &Spanned<OneOrMany<Arc<str>>>,
     version_min: TlsVersion,
@@ -77,7 +79,8 @@ pub(super) fn ciphers(
     chosen
 }
 
-/// Explains why a name is not a supported cipher suite, as the rest of a sentence that begins with the name.
+/// Explains why a name is not a supported cipher suite, as the rest of a sentence that begins with
+/// the name.
 fn why_not(name: &str) -> &'static str {
     let name = name.to_ascii_uppercase().replace('_', "-");
     let name = name.strip_prefix("TLS-").unwrap_or(&name);

@@ -1,6 +1,7 @@
-//! Builds a configuration in which some documents are closed, meaning that they cannot be served. Their errors are ignored and their
-//! definitions are not used. A route that belongs to or depends on such a document answers 503. It keeps only its place in the routing
-//! table and its limits, whose counters must not be lost.
+//! Builds a configuration in which some documents are closed, meaning that they cannot be served.
+//! Their errors are ignored and their definitions are not used. A route that belongs to or depends
+//! on such a document answers 503. It keeps only its place in the routing table and its limits,
+//! whose counters must not be lost.
 
 use super::{ConfigDefinitions, queue::plain_route};
 use crate::{
@@ -13,15 +14,15 @@ use http::HeaderValue;
 use std::sync::Arc;
 
 impl ConfigReader<'_> {
-    /// Returns the name of the configuration document that contains this location, if that document is closed: it cannot be served, and its
-    /// routes answer 503.
+    /// Returns the name of the configuration document that contains this location, if that document
+    /// is closed: it cannot be served, and its routes answer 503.
     pub(crate) fn closed_at(&self, at: Span) -> Option<Arc<str>> {
         let documents = Some(&self.closing.documents).filter(|documents| !documents.is_empty())?;
         documents.get(self.texts.document_of(at.file)?).cloned()
     }
 
-    /// Notes that the route being built uses the definition at this location. If that is in a closed (unservable) document, the route
-    /// answers 503, too.
+    /// Notes that the route being built uses the definition at this location. If that is in a
+    /// closed (unservable) document, the route answers 503, too.
     pub(super) fn note_use(&mut self, at: Span) {
         if let Some(document) = self.closed_at(at) {
             self.closing.needed = Some(document);
@@ -29,7 +30,8 @@ impl ConfigReader<'_> {
     }
 }
 
-/// The parts of a route that are known even if it has errors. A placeholder route that answers 503 is built from them.
+/// The parts of a route that are known even if it has errors. A placeholder route that answers 503
+/// is built from them.
 pub(super) struct RouteRemains {
     pub(super) id: RouteId,
     pub(super) matcher: Option<Arc<RouteMatcher>>,
@@ -37,8 +39,8 @@ pub(super) struct RouteRemains {
     pub(super) is_open: bool,
 }
 
-/// Returns the name of the closed (unservable) document because of which the route just built must answer 503: its own, or one whose
-/// definitions it needs.
+/// Returns the name of the closed (unservable) document because of which the route just built must
+/// answer 503: its own, or one whose definitions it needs.
 pub(super) fn cause(
     table: &RouteTable,
     at: Span,
@@ -65,8 +67,9 @@ pub(super) fn cause(
         .or(main)
 }
 
-/// Builds a route with the same match and limits in place of one that depends on a configuration document that cannot be served. Its fixed
-/// 503 response is never sent, because the node rejects its requests earlier.
+/// Builds a route with the same match and limits in place of one that depends on a configuration
+/// document that cannot be served. Its fixed 503 response is never sent, because the node rejects
+/// its requests earlier.
 pub(super) fn placeholder(
     remains: RouteRemains,
     document: Arc<str>,

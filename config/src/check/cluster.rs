@@ -11,14 +11,16 @@ use crate::{
 };
 use std::{net::SocketAddr, time::Duration};
 
-/// The minimum of `forget_after`, the time for which the cluster keeps listing an unresponsive node. With a shorter time, a node that only
-/// restarts would be removed.
+/// The minimum of `forget_after`, the time for which the cluster keeps listing an unresponsive
+/// node. With a shorter time, a node that only restarts would be removed.
 const FORGET_AFTER_MIN: Duration = Duration::from_secs(60);
 
-/// The maximum of `forget_after`, the time for which the cluster keeps listing an unresponsive node. No member is kept for longer.
+/// The maximum of `forget_after`, the time for which the cluster keeps listing an unresponsive
+/// node. No member is kept for longer.
 const FORGET_AFTER_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Checks `[cluster]` and returns its settings. Returns its listen address even if there is an error.
+/// Checks `[cluster]` and returns its settings. Returns its listen address even if there is an
+/// error.
 pub(super) fn cluster(
     cluster: Spanned<ClusterTable>,
     node: &NodeTable,
@@ -137,7 +139,8 @@ fn build_cluster(
     })
 }
 
-/// Checks the names of node and region, which appear in certificates, and the zone, which may come from a Kubernetes label.
+/// Checks the names of node and region, which appear in certificates, and the zone, which may come
+/// from a Kubernetes label.
 pub(super) fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
     const LABEL: &str = "write up to 63 lower-case letters, digits and `-`";
     // A default has the place of its table, so the name is missing.
@@ -182,7 +185,8 @@ pub(super) fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
     }
 }
 
-/// Returns the address at which other nodes reach this one. Reports addresses that they cannot reach.
+/// Returns the address at which other nodes reach this one. Reports addresses that they cannot
+/// reach.
 fn advertise(table: &ClusterTable, r: &mut ConfigReader<'_>) -> Option<SocketAddr> {
     let bind = table.bind.as_ref()?;
     let (address, at) = match &table.advertise {

@@ -1,4 +1,5 @@
-//! Checks that the inputs which a route's conditions read, such as path captures and the caller's identity, are available on that route.
+//! Checks that the inputs which a route's conditions read, such as path captures and the caller's
+//! identity, are available on that route.
 
 use crate::{
     AuthMethod, AuthProvider, Expression, Input, InputRead, Limit, PathPattern, RouteRules,
@@ -10,7 +11,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// What the conditions of a route can read of its requests: path captures and identities. A field is `None` if that part has errors.
+/// What the conditions of a route can read of its requests: path captures and identities. A field
+/// is `None` if that part has errors.
 #[derive(Clone, Copy)]
 pub(super) struct RouteInputs<'a> {
     pub(super) path: Option<&'a PathPattern>,
@@ -40,14 +42,16 @@ pub(super) fn rules(
 }
 
 impl RouteInputs<'_> {
-    /// Checks and returns the conditions that the route or the operation has itself, not from `[defaults]`.
+    /// Checks and returns the conditions that the route or the operation has itself, not from
+    /// `[defaults]`.
     pub(super) fn own(
         self,
         written: &[Spanned<ConditionText>],
         r: &mut ConfigReader<'_>,
     ) -> Vec<Arc<Expression>> {
         for condition in written {
-            // Nobody asks whether a route has a capture while writing its match, so that is a mistake, too.
+            // Nobody asks whether a route has a capture while writing its match, so that is a
+            // mistake, too.
             let captures = condition
                 .expression
                 .reads()
@@ -97,8 +101,9 @@ impl RouteInputs<'_> {
         }
     }
 
-    /// Warns of limits whose `when` condition cannot be evaluated for any request of the route. This is not an error, because the limit
-    /// then applies to the request, so nothing passes unlimited.
+    /// Warns of limits whose `when` condition cannot be evaluated for any request of the route.
+    /// This is not an error, because the limit then applies to the request, so nothing passes
+    /// unlimited.
     pub(super) fn check_limits(self, limits: &[Arc<Limit>], at: Span, r: &mut ConfigReader<'_>) {
         for (limit, when) in limits
             .iter()
@@ -116,8 +121,8 @@ impl RouteInputs<'_> {
         }
     }
 
-    /// Of the inputs that a condition reads (`reads`), returns the first that this route's requests never have, with a message and a hint
-    /// for the operator.
+    /// Of the inputs that a condition reads (`reads`), returns the first that this route's requests
+    /// never have, with a message and a hint for the operator.
     pub(super) fn first_lacking<'e>(
         self,
         mut reads: impl Iterator<Item = &'e InputRead>,

@@ -59,7 +59,8 @@ pub(super) fn warn(
     }
 }
 
-/// Describes a processor or a service other than the console to which `route` passes the tokens of this login.
+/// Describes a processor or a service other than the console to which `route` passes the tokens of
+/// this login.
 fn other_receiver(
     route: &Arc<Route>,
     login: &AuthProvider,

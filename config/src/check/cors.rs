@@ -9,8 +9,9 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Warns of a route that browsers cannot call cross-origin, because it requires credentials and preflight requests have none. Called only
-/// if no route has `cors`: otherwise the operator is assumed to know about CORS.
+/// Warns of a route that browsers cannot call cross-origin, because it requires credentials and
+/// preflight requests have none. Called only if no route has `cors`: otherwise the operator is
+/// assumed to know about CORS.
 pub(super) fn check_missing_cors(
     routes: &[Arc<Route>],
     drafts: &[&RouteDraft],

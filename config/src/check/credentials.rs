@@ -253,7 +253,8 @@ fn workload_environment(
     }
 }
 
-/// Turns the value of `AZURE_AUTHORITY_HOST` into a URL. Microsoft's libraries take a bare host, too.
+/// Turns the value of `AZURE_AUTHORITY_HOST` into a URL. Microsoft's libraries take a bare host,
+/// too.
 fn authority_of_host(host: &str) -> String {
     if host.contains("://") {
         host.to_string()
@@ -262,7 +263,8 @@ fn authority_of_host(host: &str) -> String {
     }
 }
 
-/// Builds a workload identity, without scopes, from the values of Azure's environment variables alone.
+/// Builds a workload identity, without scopes, from the values of Azure's environment variables
+/// alone.
 pub(super) fn workload_identity_of(
     tenant: Arc<str>,
     client_id: Arc<str>,
@@ -282,8 +284,9 @@ pub(super) fn workload_identity_of(
     }
 }
 
-/// Checks `parameters` of upstream credentials, and returns them as extra fields of the OAuth token request. A field that has a
-/// configuration key of its own is an error, because it would be sent twice.
+/// Checks `parameters` of upstream credentials, and returns them as extra fields of the OAuth token
+/// request. A field that has a configuration key of its own is an error, because it would be sent
+/// twice.
 fn parameters(
     table: &CredentialsTable,
     r: &mut ConfigReader<'_>,
@@ -344,7 +347,8 @@ pub(super) fn header_value(
     Some(secret.value.clone())
 }
 
-/// Reports keys that these credentials lack, and keys of other types of credentials, which would have no effect.
+/// Reports keys that these credentials lack, and keys of other types of credentials, which would
+/// have no effect.
 fn check_keys(
     table: &Spanned<CredentialsTable>,
     kind: &Spanned<CredentialsKind>,

@@ -14,8 +14,9 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Copies each setting of `[defaults]` that the route does not set into its table. A key of the route replaces the whole default, except
-/// for headers with `inherit`. Returns whether the route has taken any.
+/// Copies each setting of `[defaults]` that the route does not set into its table. A key of the
+/// route replaces the whole default, except for headers with `inherit`. Returns whether the route
+/// has taken any.
 pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
     let mut took = !defaults.require.0.is_empty();
     took |= optional(&mut route.auth, &defaults.auth);
@@ -209,8 +210,8 @@ struct HeaderKeys<'t> {
 }
 
 impl HeaderKeys<'_> {
-    /// Applies the default header edits to a route, and returns whether it took any. A route that inherits gets the defaults for all
-    /// headers but those that it sets or removes itself.
+    /// Applies the default header edits to a route, and returns whether it took any. A route that
+    /// inherits gets the defaults for all headers but those that it sets or removes itself.
     fn apply(
         self,
         inherits: bool,

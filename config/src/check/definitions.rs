@@ -1,4 +1,5 @@
-//! The services, limits and other definitions that routes refer to by name, and which of them are used.
+//! The services, limits and other definitions that routes refer to by name, and which of them are
+//! used.
 
 use super::{NamedTables, api::ApiDefinition, queue::QueueDefinition};
 use crate::{
@@ -33,7 +34,8 @@ pub(super) struct Definitions<T> {
     header: &'static str,
     pub(super) all: Vec<Definition<T>>,
     index: HashMap<Arc<str>, usize, SegmentHashBuilder>,
-    /// The positions of the definitions that were resolved since the last [`take_uses`](Self::take_uses).
+    /// The positions of the definitions that were resolved since the last
+    /// [`take_uses`](Self::take_uses).
     resolved: BTreeSet<usize>,
     were_all_resolved: bool,
 }
@@ -41,7 +43,8 @@ pub(super) struct Definitions<T> {
 /// The named definitions of one kind, such as services or limits, that a set of routes refers to.
 pub(super) struct Uses<T> {
     pub(super) definitions: Vec<Definition<T>>,
-    /// Whether the routes use all definitions of this kind, such as all auth providers, so that adding one changes them.
+    /// Whether the routes use all definitions of this kind, such as all auth providers, so that
+    /// adding one changes them.
     pub(super) are_all: bool,
 }
 
@@ -75,7 +78,8 @@ impl<T> Definitions<T> {
         definitions
     }
 
-    /// Collects the definitions of one kind, such as services, from several files or documents. Reports and skips duplicate names.
+    /// Collects the definitions of one kind, such as services, from several files or documents.
+    /// Reports and skips duplicate names.
     pub(super) fn joined<'d>(
         kind: &'static str,
         header: &'static str,
@@ -131,8 +135,8 @@ impl<T> Definitions<T> {
         self.index.get(name).map(|index| &self.all[*index])
     }
 
-    /// Marks a definition, such as a service, as used by the route being built. The header names that the definition mentions are added to
-    /// those that the route may read or change.
+    /// Marks a definition, such as a service, as used by the route being built. The header names
+    /// that the definition mentions are added to those that the route may read or change.
     fn mark_used(&mut self, index: usize, r: &mut ConfigReader<'_>) {
         self.all[index].used = true;
         self.resolved.insert(index);
@@ -140,7 +144,8 @@ impl<T> Definitions<T> {
         r.header_names.include(&self.all[index].header_names);
     }
 
-    /// Returns the definitions, such as services or limits, that were looked up by name since the last call.
+    /// Returns the definitions, such as services or limits, that were looked up by name since the
+    /// last call.
     pub(super) fn take_uses(&mut self) -> Uses<T> {
         let definitions = std::mem::take(&mut self.resolved)
             .into_iter()
@@ -165,7 +170,8 @@ impl<T> Definitions<T> {
         self.index.contains_key(name)
     }
 
-    /// Returns the definition with this name and marks it as used. The inner option is `None` if the definition has errors.
+    /// Returns the definition with this name and marks it as used. The inner option is `None` if
+    /// the definition has errors.
     pub(super) fn resolve(
         &mut self,
         name: &Spanned<Arc<str>>,
@@ -201,8 +207,9 @@ impl<T> Definitions<T> {
         None
     }
 
-    /// Resolves a name as `resolve` does, where `PREFIX*` stands for all definitions whose names begin with the prefix. Only those of the
-    /// same file count, so that another author cannot add one. `None` stands for a definition that is missing or has errors.
+    /// Resolves a name as `resolve` does, where `PREFIX*` stands for all definitions whose names
+    /// begin with the prefix. Only those of the same file count, so that another author cannot add
+    /// one. `None` stands for a definition that is missing or has errors.
     pub(super) fn resolve_pattern(
         &mut self,
         name: &Spanned<Arc<str>>,

@@ -17,7 +17,8 @@ use std::sync::Arc;
 
 /// Where a service gets its endpoints.
 pub(super) struct EndpointSources {
-    /// The endpoints that are known without a lookup. A DNS name with a port is one of them, as if it were written in `endpoints`.
+    /// The endpoints that are known without a lookup. A DNS name with a port is one of them, as if
+    /// it were written in `endpoints`.
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) pods: Vec<PodEndpoints>,
     pub(super) discovery: DiscoveryPolicy,
@@ -244,7 +245,8 @@ fn endpoint(written: &Spanned<EndpointChoice>) -> WrittenEndpoint {
     }
 }
 
-/// Checks a service's `discovery` table that has no `name`. Reports keys that need a name, and a service with no endpoints to look up.
+/// Checks a service's `discovery` table that has no `name`. Reports keys that need a name, and a
+/// service with no endpoints to look up.
 fn check_without_name(
     service: &str,
     discovery: &DiscoveryTable,

@@ -1,4 +1,5 @@
-//! Checks the limits that count Envoy rate limit descriptors, and the listeners that answer Envoy's rate limit calls.
+//! Checks the limits that count Envoy rate limit descriptors, and the listeners that answer Envoy's
+//! rate limit calls.
 
 use super::ConfigDefinitions;
 use crate::{
@@ -170,7 +171,8 @@ fn check_conflicts(envoy: &Spanned<EnvoyTable>, table: &LimitTable, r: &mut Conf
     }
 }
 
-/// Checks that a listener which serves Envoy's rate limit API has HTTP/2 and is not open to anyone. `at` is where `serve` names that API.
+/// Checks that a listener which serves Envoy's rate limit API has HTTP/2 and is not open to anyone.
+/// `at` is where `serve` names that API.
 pub(super) fn check_listener(listener: &ListenerConfig, at: Span, r: &mut ConfigReader<'_>) {
     if !listener.http2 {
         r.problems

@@ -1,4 +1,5 @@
-//! Checks a service's `grpc` table. Its Protobuf files are not compiled here, so errors in them appear only when the node reads them.
+//! Checks a service's `grpc` table. Its Protobuf files are not compiled here, so errors in them
+//! appear only when the node reads them.
 
 use crate::{
     EndpointProtocol, GrpcTranscoding, ProtoSource,

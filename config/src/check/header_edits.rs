@@ -17,7 +17,8 @@ use http::{HeaderName, HeaderValue};
 use std::sync::Arc;
 use strum::VariantNames;
 
-/// Headers that control the connection or mark the end of a message (RFC 9110, 7.6.1; RFC 9112, 6). Only shoal writes them.
+/// Headers that control the connection or mark the end of a message (RFC 9110, 7.6.1; RFC 9112, 6).
+/// Only shoal writes them.
 const FORBIDDEN: [&str; 8] = [
     "connection",
     "content-length",
@@ -88,8 +89,9 @@ fn fitted<T>(items: impl Iterator<Item = T>) -> Vec<T> {
     items.collect::<Box<[T]>>().into_vec()
 }
 
-/// Checks one header of `set` or `add`, and returns its name and value. Placeholders work only in values written in the file. Values from
-/// the environment or other files may be secret and are used unchanged.
+/// Checks one header of `set` or `add`, and returns its name and value. Placeholders work only in
+/// values written in the file. Values from the environment or other files may be secret and are
+/// used unchanged.
 fn edit(
     name: &Spanned<Arc<str>>,
     value: &Spanned<HeaderText>,
@@ -165,8 +167,9 @@ pub(super) fn computed_value(
     ))])
 }
 
-/// Parses the value of a header or query edit, and returns its template if it has placeholders; `None` for a fixed value. Warns of text
-/// that looks like a placeholder but is not one. The warning does not quote a secret.
+/// Parses the value of a header or query edit, and returns its template if it has placeholders;
+/// `None` for a fixed value. Warns of text that looks like a placeholder but is not one. The
+/// warning does not quote a secret.
 pub(super) fn value_template(
     text: &str,
     at: Span,

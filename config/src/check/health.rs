@@ -12,7 +12,8 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Maximum time that an endpoint can be ejected before it is tested again. The shared state of an endpoint has no room for more.
+/// Maximum time that an endpoint can be ejected before it is tested again. The shared state of an
+/// endpoint has no room for more.
 const OUT_MAX: Duration = Duration::from_secs(3_600);
 
 /// The minimum interval between active health checks of an endpoint.

@@ -1,4 +1,5 @@
-//! Checks `[key_vault]`. If the table configures no Azure identity, the node's identity is detected from its environment.
+//! Checks `[key_vault]`. If the table configures no Azure identity, the node's identity is detected
+//! from its environment.
 
 use super::{credentials, node, single};
 use crate::{
@@ -15,14 +16,15 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 const REFRESH_MIN: Duration = Duration::from_secs(1);
 
-/// Reads `[key_vault]` and `[node]` of the node's own file, and nothing else of it. `None` if `[key_vault]` cannot be read; loading the whole file
-/// says why.
+/// Reads `[key_vault]` and `[node]` of the node's own file, and nothing else of it. `None` if
+/// `[key_vault]` cannot be read; loading the whole file says why.
 pub fn key_vault_access(path: &Path, source: &dyn ConfigSource) -> Option<KeyVaultAccess> {
     let r = &mut ConfigReader::new(source);
     let mut roots = FileLoader::new(r, FileRole::KeyVaultAccess)
         .load(path, source.read(path))
         .roots;
-    // A table that is lost in a damaged file would be taken for absent, and another identity for the node's.
+    // A table that is lost in a damaged file would be taken for absent, and another identity for
+    // the node's.
     let at = roots
         .first()
         .filter(|root| !r.lost_header && !r.texts.is_blank(root.meta.at.file))?
@@ -100,8 +102,8 @@ pub(super) fn key_vault(
     })
 }
 
-/// Finds the node's Azure identity from its environment, in the order of Microsoft's libraries: the workload identity of a pod, the
-/// identity of an app, that of the machine.
+/// Finds the node's Azure identity from its environment, in the order of Microsoft's libraries: the
+/// workload identity of a pod, the identity of an app, that of the machine.
 fn identity_of_environment(r: &ConfigReader<'_>) -> UpstreamCredentials {
     let variable = |name: &str| {
         r.implied_variable(name)

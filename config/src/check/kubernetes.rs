@@ -19,11 +19,12 @@ use std::{
 /// The directory in which a pod finds its service account token and the API server's CA.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The maximum number of Kubernetes Services whose pods a node watches. Each takes two connections to the API server.
+/// The maximum number of Kubernetes Services whose pods a node watches. Each takes two connections
+/// to the API server.
 const SERVICES_MAX: usize = 500;
 
-/// Returns how the node reaches the Kubernetes API server. Returns `None`, and needs nothing of the environment, if no service has pods as
-/// its endpoints and no Kubernetes objects are served.
+/// Returns how the node reaches the Kubernetes API server. Returns `None`, and needs nothing of the
+/// environment, if no service has pods as its endpoints and no Kubernetes objects are served.
 pub(super) fn kubernetes(
     table: Option<Spanned<KubernetesTable>>,
     services: &Definitions<ServiceConfig>,

@@ -16,8 +16,8 @@ use crate::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// How long a request waits by default for a strict limit's decision, which the node that owns the key in the region makes: several times
-/// the usual round trip.
+/// How long a request waits by default for a strict limit's decision, which the node that owns the
+/// key in the region makes: several times the usual round trip.
 const WAIT_REGION: Duration = Duration::from_millis(5);
 const WAIT_CLUSTER: Duration = Duration::from_millis(300);
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -312,7 +312,8 @@ fn backend(
     LimitBackend::Redis
 }
 
-/// Checks `strict` and `wait` of a limit, and returns its strict mode, if any. `shared` says whether other nodes count the limit too.
+/// Checks `strict` and `wait` of a limit, and returns its strict mode, if any. `shared` says
+/// whether other nodes count the limit too.
 fn strict(
     within: Option<Spanned<StrictScope>>,
     wait: Option<Spanned<Duration>>,
@@ -352,7 +353,8 @@ fn strict(
     })
 }
 
-/// Checks how long a request may wait for a limit. Reports a time above `WAIT_MAX`, and returns whether the time is allowed.
+/// Checks how long a request may wait for a limit. Reports a time above `WAIT_MAX`, and returns
+/// whether the time is allowed.
 pub(super) fn is_wait_allowed(wait: &Spanned<Duration>, r: &mut ConfigReader<'_>) -> bool {
     let allowed = wait.value <= WAIT_MAX;
     if !allowed {
@@ -367,8 +369,8 @@ pub(super) fn is_wait_allowed(wait: &Spanned<Duration>, r: &mut ConfigReader<'_>
     allowed
 }
 
-/// Checks a limit's `partitioned`, its policy during a network partition: `deny` needs `strict`. `is_strict` says whether the limit sets
-/// `strict`, even where that has no effect.
+/// Checks a limit's `partitioned`, its policy during a network partition: `deny` needs `strict`.
+/// `is_strict` says whether the limit sets `strict`, even where that has no effect.
 fn partitioned(
     written: Spanned<PartitionPolicy>,
     is_strict: bool,
@@ -383,7 +385,8 @@ fn partitioned(
     written.value
 }
 
-/// Returns whether a limit is counted by each node or by the cluster. The default is the cluster, if there is one.
+/// Returns whether a limit is counted by each node or by the cluster. The default is the cluster,
+/// if there is one.
 pub(super) fn scope(
     written: Option<Spanned<file::value::LimitScopeKeyword>>,
     r: &mut ConfigReader<'_>,
@@ -404,8 +407,9 @@ pub(super) fn scope(
     }
 }
 
-/// For rates over at least this span, the default burst is the whole count: most people expect `100/min` to allow 100 requests at once.
-/// Shorter ones, such as `1000/10s`, allow one second of the rate.
+/// For rates over at least this span, the default burst is the whole count: most people expect
+/// `100/min` to allow 100 requests at once. Shorter ones, such as `1000/10s`, allow one second of
+/// the rate.
 const WHOLE_FROM: Duration = Duration::from_secs(60);
 
 /// Returns the default burst, which is at least 1.
@@ -417,7 +421,8 @@ fn burst(rate: Rate) -> u64 {
     }
 }
 
-/// Returns the number of requests that a rate allows in one second, for use as a burst. It is at least 1.
+/// Returns the number of requests that a rate allows in one second, for use as a burst. It is at
+/// least 1.
 pub(super) fn one_second_of(rate: Rate) -> u64 {
     let second = u128::from(rate.count) * 1_000_000_000 / rate.per.as_nanos();
     u64::try_from(second)
@@ -506,7 +511,8 @@ pub(super) fn route_limits(
     (r.problems.errors() == errors).then_some(limits)
 }
 
-/// Warns of a limit whose `yields_to` names no limit that could replace it: one in the same file that has a `when` condition.
+/// Warns of a limit whose `yields_to` names no limit that could replace it: one in the same file
+/// that has a `when` condition.
 pub(super) fn check_yielding(limits: &super::Definitions<Limit>, r: &mut ConfigReader<'_>) {
     let all = || {
         limits
@@ -571,7 +577,8 @@ pub(super) fn check_key_capture(
     }
 }
 
-/// Warns of a limit whose key is a header that cannot identify the caller, such as `X-Forwarded-For`.
+/// Warns of a limit whose key is a header that cannot identify the caller, such as
+/// `X-Forwarded-For`.
 fn check_header_key(part: &KeyPart, at: Span, r: &mut ConfigReader<'_>) {
     let KeyPart::Header(name) = part else { return };
     if matches!(name.as_str(), "x-forwarded-for" | "forwarded") {

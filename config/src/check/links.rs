@@ -1,4 +1,5 @@
-//! Describes the dependencies between configuration documents, so that a changed document need only be checked with the related ones.
+//! Describes the dependencies between configuration documents, so that a changed document need only
+//! be checked with the related ones.
 
 use super::{Part, limit, loops};
 use crate::{ListenerConfig, Route};
@@ -9,18 +10,21 @@ pub(crate) enum Link {
     /// The document defines a service or a limit of this name.
     Defines(Arc<str>),
     Uses(Arc<str>),
-    /// The configuration document has a route whose derived id is this string with a number appended, because another route has the plain
-    /// id.
+    /// The configuration document has a route whose derived id is this string with a number
+    /// appended, because another route has the plain id.
     Numbers(Arc<str>),
-    /// The configuration document has a route with `cors`. One such route suppresses the warning about missing CORS settings for all
-    /// routes.
+    /// The configuration document has a route with `cors`. One such route suppresses the warning
+    /// about missing CORS settings for all routes.
     HasCors,
-    /// The configuration document has a service whose endpoints are Kubernetes pods, which needs `[kubernetes]`.
+    /// The configuration document has a service whose endpoints are Kubernetes pods, which needs
+    /// `[kubernetes]`.
     HasPods,
-    /// A change of the configuration document requires checking all documents. It has something that is compared with all routes or all
-    /// definitions of its kind, or that the configuration keeps in one global list, such as an auth provider or a queue.
+    /// A change of the configuration document requires checking all documents. It has something
+    /// that is compared with all routes or all definitions of its kind, or that the configuration
+    /// keeps in one global list, such as an auth provider or a queue.
     ConcernsAll,
-    /// The configuration document has a service that leads back to this gateway, and so perhaps to any route.
+    /// The configuration document has a service that leads back to this gateway, and so perhaps to
+    /// any route.
     MayLoop,
 }
 
@@ -31,8 +35,9 @@ pub(crate) struct PartLinks {
 }
 
 impl Part {
-    /// Returns what this configuration document defines for others and uses of them, as of the last configuration, which has no errors.
-    /// Incremental updates need that. Returns `None` if its built routes were not kept.
+    /// Returns what this configuration document defines for others and uses of them, as of the last
+    /// configuration, which has no errors. Incremental updates need that. Returns `None` if its
+    /// built routes were not kept.
     pub(crate) fn links(&self, listeners: &[Arc<ListenerConfig>]) -> Option<PartLinks> {
         let built = self.built.first()?;
         let services = || self.services.iter().filter_map(|it| it.value.as_ref());
@@ -102,8 +107,9 @@ impl Part {
     }
 }
 
-/// Whether a route has to be checked against all others: it redirects to https, has a route for the status of its queued messages, or has
-/// OpenAPI operations with settings of their own, whose requests any other route might match first.
+/// Whether a route has to be checked against all others: it redirects to https, has a route for the
+/// status of its queued messages, or has OpenAPI operations with settings of their own, whose
+/// requests any other route might match first.
 fn concerns_all(route: &Route) -> bool {
     route.matcher.http_only_hosts.is_some()
         || route

@@ -1,5 +1,5 @@
-//! Prevents other configuration documents from turning off the `locked` keys of `[defaults]`, and keeps their queues within the limits that
-//! `[defaults]` sets.
+//! Prevents other configuration documents from turning off the `locked` keys of `[defaults]`, and
+//! keeps their queues within the limits that `[defaults]` sets.
 
 use super::{ConfigDefinitions, auth::is_open, limit};
 use crate::{
@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 
 const ONLY_SOME: &str = "remove it, or name only some of those of [defaults]";
 
-/// Returns the source of the setting at this location: the name of its document, or else the number of its file.
+/// Returns the source of the setting at this location: the name of its document, or else the number
+/// of its file.
 fn author<'r>(at: Span, r: &'r ConfigReader<'_>) -> Result<&'r str, u32> {
     r.texts.document_of(at.file).ok_or(at.file)
 }
@@ -26,8 +27,8 @@ fn hold_for(route: &RouteTable, defaults: &DefaultsTable, r: &ConfigReader<'_>) 
     !defaults.locked.is_empty() && author(route.meta.at, r) != author(defaults.meta.at, r)
 }
 
-/// Reports a route or an operation whose effective access restrictions are weaker than the `locked` keys of `[defaults]` require, whichever
-/// of its settings causes that.
+/// Reports a route or an operation whose effective access restrictions are weaker than the `locked`
+/// keys of `[defaults]` require, whichever of its settings causes that.
 pub(super) fn check_protection(
     route: &Route,
     table: &RouteTable,
@@ -46,7 +47,8 @@ pub(super) fn check_protection(
             .collect(),
         deny: Vec::new(),
     };
-    // The route has the values of a locked `scopes`, `roles` or `claims`, because it cannot write others.
+    // The route has the values of a locked `scopes`, `roles` or `claims`, because it cannot write
+    // others.
     let broken_locks = |route: &Route| {
         let lacking = route
             .protection()
@@ -112,8 +114,9 @@ pub(super) fn check_protection(
     }
 }
 
-/// Reports the keys of a route that violate `locked` of `[defaults]`, and adds the locked lists to the route's own. Runs before the
-/// defaults are applied. Returns whether any lock applies to the route.
+/// Reports the keys of a route that violate `locked` of `[defaults]`, and adds the locked lists to
+/// the route's own. Runs before the defaults are applied. Returns whether any lock applies to the
+/// route.
 pub(super) fn enforce(
     route: &mut RouteTable,
     defaults: &DefaultsTable,
@@ -243,8 +246,8 @@ fn broken_by_route(
     }
 }
 
-/// Returns the location at which an API operation overrides a locked key of `[defaults]`, if it does. Its limits and networks never count
-/// as overriding: they only add to those of its route.
+/// Returns the location at which an API operation overrides a locked key of `[defaults]`, if it
+/// does. Its limits and networks never count as overriding: they only add to those of its route.
 fn broken_by_operation(
     LockedKey(key): LockedKey,
     operation: &OperationTable,
@@ -278,8 +281,9 @@ fn broken_by_operation(
     }
 }
 
-/// Puts the entries of a list that `[defaults]` locks in front of the route's own list. Does nothing if the route does not set the list
-/// (`is_written`), because it then gets the default anyway.
+/// Puts the entries of a list that `[defaults]` locks in front of the route's own list. Does
+/// nothing if the route does not set the list (`is_written`), because it then gets the default
+/// anyway.
 fn add_to<T: Clone + PartialEq>(
     own: &mut SpannedList<T>,
     locked: Option<&SpannedList<T>>,
@@ -312,8 +316,8 @@ fn exceeds(own: Option<ByteSize>, defaults: &DefaultsTable) -> bool {
     max.is_some_and(|max| own.is_none_or(|own| own.0 > max.0))
 }
 
-/// Reports queues that exceed the size or length limit of `[defaults]`. The queues of one document or file count together, or two small
-/// ones could replace a large one.
+/// Reports queues that exceed the size or length limit of `[defaults]`. The queues of one document
+/// or file count together, or two small ones could replace a large one.
 pub(super) fn check_queues(
     known: &ConfigDefinitions,
     defaults: &DefaultsTable,

@@ -27,7 +27,8 @@ pub(super) const KEYS: &[&str] = &[
 
 const OKTA_DOMAINS: [&str; 3] = [".okta.com", ".oktapreview.com", ".okta-emea.com"];
 
-/// The login request parameters that operators cannot set: shoal writes them itself, or could not read the response to them.
+/// The login request parameters that operators cannot set: shoal writes them itself, or could not
+/// read the response to them.
 #[rustfmt::skip]
 const OWN_PARAMETERS: [&str; 11] = [
     "client_id", "redirect_uri", "response_type", "response_mode", "scope", "state", "nonce",

@@ -1,7 +1,8 @@
 //! Warns of services that lead back to this gateway, so that requests would loop.
 //!
-//! For each route, a sample request is followed through the routing table. Loops that depend on more than the file, such as DNS names or
-//! rewritten paths, are not found here; the node detects requests that return.
+//! For each route, a sample request is followed through the routing table. Loops that depend on
+//! more than the file, such as DNS names or rewritten paths, are not found here; the node detects
+//! requests that return.
 
 use super::Definitions;
 use crate::{
@@ -16,7 +17,8 @@ use std::{
     sync::Arc,
 };
 
-/// The maximum number of passes through this gateway for which the loop check follows a sample request.
+/// The maximum number of passes through this gateway for which the loop check follows a sample
+/// request.
 const HOPS_MAX: usize = 8;
 
 pub(super) fn report(
@@ -93,7 +95,8 @@ fn routes_by_service(routes: &RoutingTable) -> HashMap<&str, Vec<&Arc<Route>>, S
     by_service
 }
 
-/// Returns the listener through which requests that the route sends to the service return to the same route.
+/// Returns the listener through which requests that the route sends to the service return to the
+/// same route.
 fn returning_listener(
     start: &Arc<Route>,
     service: &Arc<ServiceConfig>,
@@ -157,8 +160,8 @@ fn address(endpoint: &Endpoint) -> Option<SocketAddr> {
     endpoint.address().or_else(local)
 }
 
-/// Returns whether a connection to `address` reaches a socket bound to `bind`. A socket bound to an unspecified address is assumed to be
-/// reachable only at loopback addresses.
+/// Returns whether a connection to `address` reaches a socket bound to `bind`. A socket bound to an
+/// unspecified address is assumed to be reachable only at loopback addresses.
 fn reaches(address: SocketAddr, bind: SocketAddr) -> bool {
     let all = |ip: IpAddr| {
         ip.is_unspecified() && (ip.is_ipv6() || address.is_ipv4()) && address.ip().is_loopback()
@@ -166,7 +169,8 @@ fn reaches(address: SocketAddr, bind: SocketAddr) -> bool {
     address.port() == bind.port() && (address.ip() == bind.ip() || all(bind.ip()))
 }
 
-/// A made-up request that a route matches, which is followed through the routing table to find loops.
+/// A made-up request that a route matches, which is followed through the routing table to find
+/// loops.
 struct SampleRequest {
     method: Method,
     host: String,
@@ -176,8 +180,8 @@ struct SampleRequest {
 }
 
 impl SampleRequest {
-    /// Builds a request that the route matches. Returns `None` if the route has a regular expression, for which no example can be
-    /// constructed.
+    /// Builds a request that the route matches. Returns `None` if the route has a regular
+    /// expression, for which no example can be constructed.
     fn new(route: &Route) -> Option<Self> {
         const ANY: &str = "any";
         let matcher = &route.matcher;
@@ -215,8 +219,9 @@ impl SampleRequest {
         })
     }
 
-    /// Changes the loop check's sample request as forwarding it by this route to this service would. Returns `None` if the result cannot be
-    /// predicted from the configuration, as when the route rewrites the path or edits headers.
+    /// Changes the loop check's sample request as forwarding it by this route to this service
+    /// would. Returns `None` if the result cannot be predicted from the configuration, as when the
+    /// route rewrites the path or edits headers.
     fn apply_forward(&mut self, route: &Route, service: &ServiceConfig) -> Option<()> {
         let routes = [route]
             .into_iter()

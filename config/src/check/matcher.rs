@@ -10,7 +10,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Builds the matcher of a route, and returns it with the location of `match`; `None` if there is an error in it.
+/// Builds the matcher of a route, and returns it with the location of `match`; `None` if there is
+/// an error in it.
 pub(super) fn matcher(
     table: &RouteTable,
     known: &mut ConfigDefinitions,
@@ -123,7 +124,8 @@ fn check_matcher(matcher: &RouteMatcher, table: &RouteTable, at: Span, r: &mut C
     }
 }
 
-/// Warns of a `path_regex` that matches no path of the route, or that was probably written for only the beginning of the path.
+/// Warns of a `path_regex` that matches no path of the route, or that was probably written for only
+/// the beginning of the path.
 fn check_path_regex(
     regex: &Spanned<FullMatchRegex>,
     matcher: &RouteMatcher,

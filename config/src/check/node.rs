@@ -278,7 +278,8 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
     })
 }
 
-/// Returns the addresses of all listeners in the order of the files. Duplicate definitions of a listener are skipped.
+/// Returns the addresses of all listeners in the order of the files. Duplicate definitions of a
+/// listener are skipped.
 pub(super) fn bound_addresses(
     listen: &[(Spanned<Arc<str>>, Spanned<ListenTable>)],
 ) -> Vec<Spanned<SocketAddr>> {
@@ -334,8 +335,8 @@ pub(super) fn check_address_conflicts(
     }
 }
 
-/// Warns if every listener redirects to https and none accepts it. Behind an untrusted load balancer that terminates TLS, browsers would be
-/// redirected forever.
+/// Warns if every listener redirects to https and none accepts it. Behind an untrusted load
+/// balancer that terminates TLS, browsers would be redirected forever.
 pub(super) fn check_https_reachable(
     listeners: &Definitions<ListenerConfig>,
     routes: &RoutingTable,

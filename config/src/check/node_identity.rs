@@ -1,5 +1,5 @@
-//! Reads which node a configuration file describes, for the commands that work on its `state_dir`. They need none of its other secrets,
-//! certificates and variables.
+//! Reads which node a configuration file describes, for the commands that work on its `state_dir`.
+//! They need none of its other secrets, certificates and variables.
 
 use super::{cluster, first, node, single};
 use crate::{

@@ -1,5 +1,5 @@
-//! Checks the sections of the node's own file that no configuration document can have, and decides whether the file's shared sections, such
-//! as routes, are used.
+//! Checks the sections of the node's own file that no configuration document can have, and decides
+//! whether the file's shared sections, such as routes, are used.
 
 use super::{
     Definitions, SharedTables, acme, allowances, cluster, config_settings, first, key_vault, node,
@@ -19,15 +19,18 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// The per-node sections of a configuration, from the node's local file. An `Option` is `None` if that section has errors.
+/// The per-node sections of a configuration, from the node's local file. An `Option` is `None` if
+/// that section has errors.
 pub(crate) struct NodeSections {
-    /// The start of the node's main file, at which problems without a location of their own are reported.
+    /// The start of the node's main file, at which problems without a location of their own are
+    /// reported.
     pub(super) at: Span,
     pub(super) node: NodeConfig,
     pub(super) config: ConfigSettings,
     /// The entries of `[[config.allow]]`.
     pub(super) allowed: Vec<Allowance>,
-    /// The settings of `[cluster]`. The outer option is `None` after an error, the inner one without `[cluster]`.
+    /// The settings of `[cluster]`. The outer option is `None` after an error, the inner one
+    /// without `[cluster]`.
     pub(super) cluster: Option<Option<ClusterConfig>>,
     pub(super) listeners: Definitions<ListenerConfig>,
     pub(super) acme: Option<AcmeConfig>,
@@ -46,17 +49,17 @@ pub(crate) struct NodeSections {
 
 /// Where the auth providers that `[[admin.operators]]` names are defined.
 pub(super) enum Operators {
-    /// The admin API's operators use the same auth providers as routes. Their tables are still unchecked, because those providers are
-    /// checked later.
+    /// The admin API's operators use the same auth providers as routes. Their tables are still
+    /// unchecked, because those providers are checked later.
     Shared(SpannedList<OperatorTable>),
-    /// The admin API's operators have auth providers apart from those of configuration documents, so that no document can lock operators
-    /// out or make new ones.
+    /// The admin API's operators have auth providers apart from those of configuration documents,
+    /// so that no document can lock operators out or make new ones.
     Own(Vec<Arc<AuthProvider>>),
 }
 
 impl NodeSections {
-    /// Checks the node's own sections. Also returns the shared sections of the file, unless documents replace them. Returns `None` if the
-    /// file cannot be read.
+    /// Checks the node's own sections. Also returns the shared sections of the file, unless
+    /// documents replace them. Returns `None` if the file cannot be read.
     pub(crate) fn new(
         own: LoadedFiles,
         role: FileRole<'_>,

@@ -1,4 +1,5 @@
-//! Checks where callers' tokens are sent, which providers share the names of clients, and `account` of a route.
+//! Checks where callers' tokens are sent, which providers share the names of clients, and `account`
+//! of a route.
 
 use super::ConfigDefinitions;
 use crate::{
@@ -11,7 +12,8 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Checks that the providers of a route, its versions and its operations fit each other and what the route does.
+/// Checks that the providers of a route, its versions and its operations fit each other and what
+/// the route does.
 pub(super) fn check_route(
     route: &Route,
     at: Span,
@@ -283,7 +285,8 @@ pub(super) fn warn_of_unknown_sources(known: &ConfigDefinitions, r: &mut ConfigR
     }
 }
 
-/// Warns if a limit counts by client, and two of its providers can give the same name to different callers.
+/// Warns if a limit counts by client, and two of its providers can give the same name to different
+/// callers.
 pub(super) fn warn_of_shared_names(
     routes: &[Arc<Route>],
     known: &ConfigDefinitions,

@@ -1,5 +1,6 @@
-//! Checks the configuration fragment that was translated from a Kubernetes object. Each fragment is checked on its own, by the same code as
-//! configuration files, so an error in one does not affect the others.
+//! Checks the configuration fragment that was translated from a Kubernetes object. Each fragment is
+//! checked on its own, by the same code as configuration files, so an error in one does not affect
+//! the others.
 
 use super::{
     ConfigDefinitions, Definitions, Part, SharedTables,
@@ -87,7 +88,8 @@ pub struct RouteExtras {
     pub takes_defaults: bool,
     pub is_of_ingress: bool,
     pub refusal: Option<RouteRefusal>,
-    /// The weighted backends of the Kubernetes route. If there are any, they replace its traffic split, whose services they name.
+    /// The weighted backends of the Kubernetes route. If there are any, they replace its traffic
+    /// split, whose services they name.
     pub shares: Vec<ShareDraft>,
     pub hash_by: Option<String>,
     pub cookie_attributes: Option<String>,
@@ -97,8 +99,8 @@ pub struct RouteExtras {
     pub allows_each_origin: bool,
     /// Whether the `*` of a CORS origin stands for exactly one DNS label, as in ingress-nginx.
     pub has_one_label_origins: bool,
-    /// Whether the route's redirect keeps the request's port. The redirect's `port` is then removed after validation: it is only set
-    /// because a redirect that changes nothing would be refused.
+    /// Whether the route's redirect keeps the request's port. The redirect's `port` is then removed
+    /// after validation: it is only set because a redirect that changes nothing would be refused.
     pub keeps_port: bool,
     pub error_service: Option<ErrorServiceDraft>,
 }
@@ -129,10 +131,11 @@ pub struct CheckedPart {
     pub providers: Vec<Arc<AuthProvider>>,
 }
 
-/// The configuration tables that were generated from a Kubernetes object, without a source text. The span of each value begins at its
-/// position among all values.
+/// The configuration tables that were generated from a Kubernetes object, without a source text.
+/// The span of each value begins at its position among all values.
 pub struct PartValues<'v> {
-    /// A stand-in configuration document that gives a name to the tables generated from a Kubernetes object. It has an empty main file.
+    /// A stand-in configuration document that gives a name to the tables generated from a
+    /// Kubernetes object. It has an empty main file.
     pub document: &'v Document,
     pub files: &'v Arc<ObjectFiles>,
     pub root: DeTable<'v>,
@@ -140,15 +143,16 @@ pub struct PartValues<'v> {
 }
 
 impl PartValues<'_> {
-    /// Returns the index of the value that a problem is about, among those generated from a Kubernetes object. Each value counts as a
-    /// source line.
+    /// Returns the index of the value that a problem is about, among those generated from a
+    /// Kubernetes object. Each value counts as a source line.
     pub fn position(place: &SourceLocation) -> usize {
         place.line as usize - 1
     }
 }
 
-/// Checks the tables that were generated from a Kubernetes object, and builds their routes, services, limits and providers. `extras` has
-/// one entry for each `[[route]]`. `finish_service` may change each service before routes refer to it.
+/// Checks the tables that were generated from a Kubernetes object, and builds their routes,
+/// services, limits and providers. `extras` has one entry for each `[[route]]`. `finish_service`
+/// may change each service before routes refer to it.
 pub fn check_object_part(
     PartValues {
         document,

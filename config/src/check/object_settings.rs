@@ -1,4 +1,5 @@
-//! Checks the keys of `[kubernetes]` that select which Gateway API and Ingress objects the node serves.
+//! Checks the keys of `[kubernetes]` that select which Gateway API and Ingress objects the node
+//! serves.
 
 use super::{ConfigDefinitions, NodeSections, node, place};
 use crate::{
@@ -17,7 +18,8 @@ use crate::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Checks the keys of `[kubernetes]` for Gateway API and Ingress. Returns `None` if the node serves no Kubernetes objects.
+/// Checks the keys of `[kubernetes]` for Gateway API and Ingress. Returns `None` if the node serves
+/// no Kubernetes objects.
 pub(super) fn settings(own: &mut NodeSections, r: &mut ConfigReader<'_>) -> Option<ObjectSettings> {
     let table = own.kubernetes.as_ref();
     let listening = table
@@ -236,8 +238,8 @@ fn texts(written: &SpannedMap<Arc<str>>) -> BTreeMap<Arc<str>, Arc<str>> {
         .collect()
 }
 
-/// Collects the definitions that Kubernetes objects may use, and reports names in the configuration that have the prefix reserved for those
-/// objects.
+/// Collects the definitions that Kubernetes objects may use, and reports names in the configuration
+/// that have the prefix reserved for those objects.
 pub(super) fn objects(
     settings: ObjectSettings,
     defaults: Option<&Spanned<DefaultsTable>>,

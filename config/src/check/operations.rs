@@ -1,4 +1,5 @@
-//! Builds a route for each OpenAPI operation whose requests a configured route can match, and checks that route's `operations` table.
+//! Builds a route for each OpenAPI operation whose requests a configured route can match, and
+//! checks that route's `operations` table.
 //!
 //! It also decides under which base path the document's paths are served.
 
@@ -37,8 +38,8 @@ struct Reach {
     is_open: bool,
 }
 
-/// Builds a route for each OpenAPI operation that `route` can reach. `own` is the `openapi` of the route or of its version. Returns `None`
-/// if there is no OpenAPI document, and after an error.
+/// Builds a route for each OpenAPI operation that `route` can reach. `own` is the `openapi` of the
+/// route or of its version. Returns `None` if there is no OpenAPI document, and after an error.
 pub(super) fn operations(
     route: &Route,
     table: &RouteTable,
@@ -145,7 +146,8 @@ pub(super) fn operations(
     Some(Box::new(RouteOperations { document, routes }))
 }
 
-/// Returns the OpenAPI document of the service of a fallback or an operation. `route` is the one that was made for it.
+/// Returns the OpenAPI document of the service of a fallback or an operation. `route` is the one
+/// that was made for it.
 pub(super) fn service_document(route: &Route) -> Option<Arc<RouteDocument>> {
     let service = route.sides().next()?;
     let used = service.openapi.as_ref()?;
@@ -176,7 +178,8 @@ fn reaches_any(route: &Route, used: &OpenApiUse, base: &Segments) -> bool {
         .any(|operation| takes_method(route, &operation.method) && reach.includes(base, operation))
 }
 
-/// Warns if the OpenAPI document of a fallback's or an operation's service has none of the requests that the service would get.
+/// Warns if the OpenAPI document of a fallback's or an operation's service has none of the requests
+/// that the service would get.
 pub(super) fn warn_of_unreached_documents(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     let unreached = |route: &Route| {
         let document = route
@@ -344,8 +347,8 @@ fn has_policies(it: &OperationTable) -> bool {
         || it.fallback.is_some()
 }
 
-/// Applies an API operation's own settings that do not depend on the caller's identity, such as rewrites, deadlines and retries, to the
-/// route built for that operation.
+/// Applies an API operation's own settings that do not depend on the caller's identity, such as
+/// rewrites, deadlines and retries, to the route built for that operation.
 fn with_policies(
     route: &mut Route,
     own: &OperationTable,
@@ -449,7 +452,8 @@ fn with_policies(
     Some(())
 }
 
-/// Reports keys of `operations` that name no operation of the route, or one that another key has named.
+/// Reports keys of `operations` that name no operation of the route, or one that another key has
+/// named.
 pub(super) fn check_names(routes: &[&Route], table: &RouteTable, r: &mut ConfigReader<'_>) {
     if table.operations_by.is_some() || table.mcp.value {
         return;
@@ -526,8 +530,9 @@ fn segments(path: &str) -> Segments {
         .collect()
 }
 
-/// Returns the candidates for the base path in front of an OpenAPI document's paths, the most likely first. They omit `of_service`, the
-/// service's own base path, which is prepended when a request is forwarded.
+/// Returns the candidates for the base path in front of an OpenAPI document's paths, the most
+/// likely first. They omit `of_service`, the service's own base path, which is prepended when a
+/// request is forwarded.
 fn bases(
     used: &OpenApiUse,
     route: &Route,
@@ -648,8 +653,8 @@ impl Reach {
         reach
     }
 
-    /// Whether some request path can match both the route and the operation below `base`. A trailing slash is ignored here, and decided for
-    /// each request.
+    /// Whether some request path can match both the route and the operation below `base`. A
+    /// trailing slash is ignored here, and decided for each request.
     fn includes(&self, base: &Segments, operation: &ApiOperation) -> bool {
         let mut own = self
             .segments

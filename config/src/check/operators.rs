@@ -1,5 +1,6 @@
-//! Checks `[[admin.operators]]`, once the auth providers that it refers to have been checked. Also checks the `documents` key, which
-//! restricts an operator or an admin token to some configuration documents.
+//! Checks `[[admin.operators]]`, once the auth providers that it refers to have been checked. Also
+//! checks the `documents` key, which restricts an operator or an admin token to some configuration
+//! documents.
 
 use super::{Definitions, NamedTables, provider};
 use crate::{
@@ -17,8 +18,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// Checks `[[admin.operators]]` for a node that serves configuration documents, stores them in `admin`, and returns their auth providers.
-/// These get names that no document can define.
+/// Checks `[[admin.operators]]` for a node that serves configuration documents, stores them in
+/// `admin`, and returns their auth providers. These get names that no document can define.
 pub(super) fn own_providers(
     written: &SpannedList<OperatorTable>,
     tables: NamedTables<ProviderTable>,
@@ -171,7 +172,8 @@ fn rule(
     })
 }
 
-/// Returns the patterns in `documents` of an operator or an admin token. Reports an error if these roles cannot be restricted to documents.
+/// Returns the patterns in `documents` of an operator or an admin token. Reports an error if these
+/// roles cannot be restricted to documents.
 pub(super) fn confinement(
     written: Option<&Spanned<OneOrMany<Arc<str>>>>,
     roles: &[AdminRole],

@@ -1,7 +1,8 @@
-//! Checks `[telemetry.otlp]`. Settings that the table omits are taken from OpenTelemetry's environment variables.
+//! Checks `[telemetry.otlp]`. Settings that the table omits are taken from OpenTelemetry's
+//! environment variables.
 //!
-//! A variable that cannot be used is a warning and never an error: it may be meant for other programs, and a gateway that does not start is
-//! worse than one without traces.
+//! A variable that cannot be used is a warning and never an error: it may be meant for other
+//! programs, and a gateway that does not start is worse than one without traces.
 
 use super::{access_log, credentials::header_value, header_edits, service};
 use crate::{
@@ -56,7 +57,8 @@ struct WrittenCollector<'a> {
     tls: Option<EndpointTls>,
 }
 
-/// Checks `[telemetry.otlp]` and returns the export settings; `None` if neither traces nor logs are sent.
+/// Checks `[telemetry.otlp]` and returns the export settings; `None` if neither traces nor logs are
+/// sent.
 pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Option<OtlpConfig> {
     let errors = r.problems.errors();
     // Checked also where the table has no effect.
@@ -149,7 +151,8 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
     })
 }
 
-/// Returns the collector of a signal, or `None` if the signal is not sent. Warns of a missing endpoint if the signal `is_meant` to be sent.
+/// Returns the collector of a signal, or `None` if the signal is not sent. Warns of a missing
+/// endpoint if the signal `is_meant` to be sent.
 fn collector(
     signal: Signal,
     written: &WrittenCollector<'_>,
@@ -240,8 +243,8 @@ struct Variables<'a, 'r> {
     r: &'a mut ConfigReader<'r>,
     /// The location in the configuration at which problems with the variables are reported.
     at: Span,
-    /// The environment variables for which a warning that they are ignored has been given. It is given once, although traces and logs may
-    /// both use a variable.
+    /// The environment variables for which a warning that they are ignored has been given. It is
+    /// given once, although traces and logs may both use a variable.
     ignored: HashSet<String>,
 }
 
@@ -251,7 +254,8 @@ impl Variables<'_, '_> {
         Some(value.trim().to_string()).filter(|value| !value.is_empty())
     }
 
-    /// Returns the name and the value of the OTLP exporter's variable for a signal, or else of the one for all signals.
+    /// Returns the name and the value of the OTLP exporter's variable for a signal, or else of the
+    /// one for all signals.
     fn exporter(&self, signal: Signal, what: &str) -> Option<(String, String)> {
         let names = [
             format!("OTEL_EXPORTER_OTLP_{}_{what}", signal.variable()),
@@ -262,7 +266,8 @@ impl Variables<'_, '_> {
             .find_map(|name| self.get(&name).map(|value| (name, value)))
     }
 
-    /// Warns once that an environment variable is ignored. Its value may be secret, and is not shown.
+    /// Warns once that an environment variable is ignored. Its value may be secret, and is not
+    /// shown.
     fn ignored(&mut self, name: &str, why: &str) {
         if self.ignored.insert(name.to_string()) {
             self.r.problems.warning(
@@ -281,8 +286,8 @@ impl Variables<'_, '_> {
                 .is_some_and(|value| value == "none")
     }
 
-    /// Whether `OTEL_LOGS_EXPORTER` explicitly asks for OTLP. OpenTelemetry sends logs unless a variable says otherwise, but an access log
-    /// can be much data.
+    /// Whether `OTEL_LOGS_EXPORTER` explicitly asks for OTLP. OpenTelemetry sends logs unless a
+    /// variable says otherwise, but an access log can be much data.
     fn sends_logs(&self) -> bool {
         self.get("OTEL_LOGS_EXPORTER")
             .is_some_and(|value| value.split(',').any(|exporter| exporter.trim() == "otlp"))
@@ -297,7 +302,8 @@ impl Variables<'_, '_> {
         known
     }
 
-    /// Returns the collector's URL for a signal from the environment. The signal's path is added only to the address for all signals.
+    /// Returns the collector's URL for a signal from the environment. The signal's path is added
+    /// only to the address for all signals.
     fn endpoint(&mut self, signal: Signal, protocol: OtlpProtocol) -> Option<Arc<str>> {
         let (name, value) = self.exporter(signal, "ENDPOINT")?;
         if !HttpUrl::is_valid(&value) {
@@ -418,7 +424,8 @@ impl Variables<'_, '_> {
     }
 }
 
-/// Reads `name=value,other=value`, where values may be percent-encoded. The last value of a name counts.
+/// Reads `name=value,other=value`, where values may be percent-encoded. The last value of a name
+/// counts.
 fn pairs(text: &str) -> Option<Vec<(Arc<str>, Arc<str>)>> {
     let mut pairs: Vec<(Arc<str>, Arc<str>)> = Vec::new();
     for pair in text

@@ -1,6 +1,7 @@
 //! Reports routes that match the same requests: ambiguous ones, and ones that can never match.
 //!
-//! Only routes with the same host and the same shape of path can be equally specific, so routes are compared only within such groups.
+//! Only routes with the same host and the same shape of path can be equally specific, so routes are
+//! compared only within such groups.
 
 mod routes_by_value;
 
@@ -30,8 +31,9 @@ pub(super) struct RouteDraft {
     pub(super) redirects: bool,
 }
 
-/// Reports conflicts between routes with the same host and path. Returns for each route whether it takes `HEAD` without naming it: one that
-/// matches `GET` does (RFC 9110, section 9.3.2), unless a route with the same host and path names `HEAD`.
+/// Reports conflicts between routes with the same host and path. Returns for each route whether it
+/// takes `HEAD` without naming it: one that matches `GET` does (RFC 9110, section 9.3.2), unless a
+/// route with the same host and path names `HEAD`.
 pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> Vec<bool> {
     // Most routes are alone in their group, and get no list.
     let mut firsts: HashMap<PathShape<'_>, usize, SegmentHashBuilder> =
@@ -76,8 +78,8 @@ pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> V
     takes_head
 }
 
-/// The key by which routes are grouped for comparison: host, literal segments with their positions, and whether there is a catch-all. Names
-/// of captures and letter case do not matter.
+/// The key by which routes are grouped for comparison: host, literal segments with their positions,
+/// and whether there is a catch-all. Names of captures and letter case do not matter.
 struct PathShape<'m> {
     host: &'m HostPattern,
     segments: &'m [PathSegment],
@@ -123,7 +125,8 @@ impl Hash for PathShape<'_> {
     }
 }
 
-/// Compares a route with the earlier ones of the same host and path, and reports the first case of an ambiguous or unreachable route.
+/// Compares a route with the earlier ones of the same host and path, and reports the first case of
+/// an ambiguous or unreachable route.
 fn compare<'d>(
     draft: &RouteDraft,
     earlier: impl Iterator<Item = &'d RouteDraft>,
@@ -170,8 +173,9 @@ fn compare<'d>(
     }
 }
 
-/// Warns of a route that redirects all requests to https, if more specific routes on the same listener answer in plaintext. Routes that
-/// name their listeners are assumed to do so intentionally.
+/// Warns of a route that redirects all requests to https, if more specific routes on the same
+/// listener answer in plaintext. Routes that name their listeners are assumed to do so
+/// intentionally.
 pub(super) fn check_plaintext_routes(
     drafts: &[&RouteDraft],
     listeners: &Definitions<ListenerConfig>,
@@ -237,7 +241,8 @@ pub(super) fn check_plaintext_routes(
     }
 }
 
-/// Returns whether two case-sensitive routes, whose paths are otherwise the same, differ in letter case.
+/// Returns whether two case-sensitive routes, whose paths are otherwise the same, differ in letter
+/// case.
 fn differ_in_case(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     !a.ignores_case
         && !b.ignores_case

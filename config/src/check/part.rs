@@ -1,4 +1,5 @@
-//! The routes, services and other cluster-wide sections of one configuration file or document, after the checks that need no other source.
+//! The routes, services and other cluster-wide sections of one configuration file or document,
+//! after the checks that need no other source.
 
 use super::{
     Definitions, NamedTables,
@@ -31,8 +32,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// The routes, services and other definitions from one source: the node's own file, or a configuration document. They can be part of any
-/// number of configurations.
+/// The routes, services and other definitions from one source: the node's own file, or a
+/// configuration document. They can be part of any number of configurations.
 pub(crate) struct Part {
     pub(super) services: Vec<Definition<ServiceConfig>>,
     pub(super) limits: Vec<Definition<Limit>>,
@@ -44,18 +45,22 @@ pub(crate) struct Part {
     pub(super) defaults: Vec<Spanned<DefaultsTable>>,
     pub(super) tokens: Vec<Spanned<TokensTable>>,
     pub(super) redis: Vec<Spanned<RedisTable>>,
-    /// What identifies this source's `[defaults]`, so that routes built with them can be reused. `None` without `[defaults]`, and if the
-    /// source has errors.
+    /// What identifies this source's `[defaults]`, so that routes built with them can be reused.
+    /// `None` without `[defaults]`, and if the source has errors.
     pub(super) defaults_identity: Option<Arc<DefaultsIdentity>>,
-    /// The number of the file that has `[defaults]`, and that file's text up to the end of the table.
+    /// The number of the file that has `[defaults]`, and that file's text up to the end of the
+    /// table.
     defaults_text: Option<(u32, Arc<str>)>,
-    /// The preferred id of each route, written in the configuration or derived, in the order of the routes.
+    /// The preferred id of each route, written in the configuration or derived, in the order of the
+    /// routes.
     pub(super) wanted_ids: Vec<WantedId>,
-    /// The `[[route]]` tables. They take several times the memory of routes, so they are kept only until routes are first built.
+    /// The `[[route]]` tables. They take several times the memory of routes, so they are kept only
+    /// until routes are first built.
     route_tables: Option<Vec<Spanned<RouteTable>>>,
     /// The configuration document from which the `[[route]]` tables can be read again.
     document: Option<Document>,
-    /// The routes of this file or document as they were built for earlier configurations, the latest first.
+    /// The routes of this file or document as they were built for earlier configurations, the
+    /// latest first.
     pub(super) built: Vec<BuiltRoutes>,
 }
 
@@ -114,10 +119,12 @@ impl Part {
         }
     }
 
-    /// Records the text and the external inputs of this source's `[defaults]`, so that routes built with the same defaults can be reused.
-    /// `inputs` are those of the whole source, which has no errors.
+    /// Records the text and the external inputs of this source's `[defaults]`, so that routes built
+    /// with the same defaults can be reused. `inputs` are those of the whole source, which has no
+    /// errors.
     pub(crate) fn identify_defaults(&mut self, inputs: &ExternalInputs) {
-        // Defaults in a second file are an error that is reported later. The text is then not of those that count.
+        // Defaults in a second file are an error that is reported later. The text is then not of
+        // those that count.
         let text = self.defaults_text.take();
         self.defaults_identity = match text {
             Some((file, text)) if self.defaults.len() == 1 => Some(Arc::new(DefaultsIdentity {
@@ -129,16 +136,18 @@ impl Part {
         };
     }
 
-    /// Makes the services, limits and providers that equal those of `other`, another version of the configuration document, share its
-    /// allocations. Routes built with them then need not be changed.
+    /// Makes the services, limits and providers that equal those of `other`, another version of the
+    /// configuration document, share its allocations. Routes built with them then need not be
+    /// changed.
     pub(crate) fn share_equal_definitions(&mut self, other: &Self) {
         share(&mut self.services, &other.services);
         share(&mut self.limits, &other.limits);
         share(&mut self.providers, &other.providers);
     }
 
-    /// Drops the services, APIs, queues and processors of a document that cannot be served, so that the node prepares none. Its limits go
-    /// on counting, and its auth providers say where credentials are to be removed.
+    /// Drops the services, APIs, queues and processors of a document that cannot be served, so that
+    /// the node prepares none. Its limits go on counting, and its auth providers say where
+    /// credentials are to be removed.
     pub(crate) fn close(&mut self) {
         for service in &mut self.services {
             service.value = None;
@@ -171,8 +180,8 @@ impl Part {
     }
 }
 
-/// Makes equal definitions share the allocation in `other`. Only definitions at the same position are compared: one that has another
-/// position has nearly always moved to another line, too.
+/// Makes equal definitions share the allocation in `other`. Only definitions at the same position
+/// are compared: one that has another position has nearly always moved to another line, too.
 fn share<T: PartialEq>(own: &mut [Definition<T>], other: &[Definition<T>]) {
     for (own, other) in own
         .iter_mut()

@@ -1,6 +1,7 @@
 //! Finds out whether a `path_regex` can match any path that the `match` of the route allows.
 //!
-//! The regex and the path pattern are run as two automata in lockstep, byte by byte, over all possible paths.
+//! The regex and the path pattern are run as two automata in lockstep, byte by byte, over all
+//! possible paths.
 
 use crate::{PathPattern, PathSegment};
 use regex_automata::{
@@ -10,10 +11,12 @@ use regex_automata::{
 };
 use std::collections::HashSet;
 
-/// The maximum number of pairs of automaton states that are searched. Beyond it there is no result, so that `shoal check` stays fast.
+/// The maximum number of pairs of automaton states that are searched. Beyond it there is no result,
+/// so that `shoal check` stays fast.
 const PAIRS_MAX: usize = 2_000;
 
-/// Memory of the lazy DFA, in bytes. It must never clear its cache, because that would renumber the states.
+/// Memory of the lazy DFA, in bytes. It must never clear its cache, because that would renumber the
+/// states.
 const CACHE_MAX: usize = 8 << 20;
 
 /// A position in a route's path pattern, reached after matching some bytes of a request path.
@@ -25,7 +28,8 @@ enum PatternPosition {
     Literal(usize, usize),
     /// Within a captured path segment: its index, and whether it has any byte yet.
     Capture(usize, bool),
-    /// Within the catch-all at the end of the path pattern, after this many bytes of its required prefix.
+    /// Within the catch-all at the end of the path pattern, after this many bytes of its required
+    /// prefix.
     Rest(usize),
 }
 
@@ -81,7 +85,8 @@ impl PatternPosition {
     }
 }
 
-/// Returns whether the regex can match any path that the pattern allows; `None` if the search exceeds its limits.
+/// Returns whether the regex can match any path that the pattern allows; `None` if the search
+/// exceeds its limits.
 pub(super) fn can_match(regex: &str, pattern: &PathPattern) -> Option<bool> {
     let config = DFA::config()
         .cache_capacity(CACHE_MAX)

@@ -1,4 +1,5 @@
-//! Checks `[processor.NAME]` and `process`, and builds the internal routes through which external processors are called.
+//! Checks `[processor.NAME]` and `process`, and builds the internal routes through which external
+//! processors are called.
 
 use super::{ConfigDefinitions, place, queue::own_route};
 use crate::{
@@ -183,7 +184,8 @@ pub(super) fn with_routes(
                 .error(codes::CONTRADICTION, name.at, message)
                 .help("write its endpoints with h2c://, or give it protocol = \"h2\"");
         }
-        // The processor's `timeout` comes first. Its stream stays open for as long as the route's endpoint takes.
+        // The processor's `timeout` comes first. Its stream stays open for as long as the route's
+        // endpoint takes.
         let wait = 2 * (config.timeout + config.timeout_max);
         let deadlines = Deadlines {
             total: None,

@@ -420,7 +420,8 @@ fn answer_cache(
     Some(cache.0.clone())
 }
 
-/// Returns the Entra ID tenant ids that a provider accepts, in lower case. The list is empty for all organisations.
+/// Returns the Entra ID tenant ids that a provider accepts, in lower case. The list is empty for
+/// all organisations.
 pub(super) fn tenants(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Vec<Arc<str>>> {
     let tenants = required(
         table.tenants.as_ref(),
@@ -489,10 +490,11 @@ fn entra_issuer(
     Some((TokenIssuer::Entra(EntraPolicy { cloud, tenants }), keys))
 }
 
-/// Returns the audiences that a provider accepts; empty for any. An issuer signs tokens for other services, too, so a provider has to name
-/// its own audience.
+/// Returns the audiences that a provider accepts; empty for any. An issuer signs tokens for other
+/// services, too, so a provider has to name its own audience.
 fn audiences(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Vec<Arc<str>>> {
-    // A secret or a single key is usually shared with this gateway alone, and Kong's tokens have no audience.
+    // A secret or a single key is usually shared with this gateway alone, and Kong's tokens have no
+    // audience.
     let is_of_cluster = table
         .issuer
         .as_ref()
@@ -667,7 +669,8 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
         Some(written) => Some(login(written, r)?),
         None => None,
     };
-    // Requests with the same cookies go to endpoints on the same network, so http:// is nothing to warn of.
+    // Requests with the same cookies go to endpoints on the same network, so http:// is nothing to
+    // warn of.
     let url = address(written, r)?;
     r.permit_url(written, written.at)?;
     Some(ExternalAuthPolicy {
@@ -734,7 +737,8 @@ fn key_set(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Toke
         .map(|()| TokenKeySource::File(path))
 }
 
-/// Checks and returns a URL of a token issuer. Warns if it is on another machine and reached without TLS.
+/// Checks and returns a URL of a token issuer. Warns if it is on another machine and reached
+/// without TLS.
 pub(super) fn url(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let (url, is_exposed) = address(written, r)?;
     r.permit_url(&url, written.at)?;
@@ -750,7 +754,8 @@ pub(super) fn url(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Opti
     Some(url)
 }
 
-/// Checks and returns an external provider's `login`, to which browsers are redirected: a path, a URL or `{location}`.
+/// Checks and returns an external provider's `login`, to which browsers are redirected: a path, a
+/// URL or `{location}`.
 fn login(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     if &*written.value == "{location}" {
         return Some(written.value.clone());

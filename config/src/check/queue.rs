@@ -32,7 +32,8 @@ pub(super) struct QueueDefinition {
 
 enum QueueService {
     Named(Spanned<Arc<str>>),
-    /// The placeholder service of a queue that has no `deliver`, and so no real service: see [`QueueWithRoute::unserved`].
+    /// The placeholder service of a queue that has no `deliver`, and so no real service: see
+    /// [`QueueWithRoute::unserved`].
     Unserved(Arc<ServiceConfig>),
 }
 
@@ -139,7 +140,8 @@ fn delivery(table: &DeliverTable, r: &mut ConfigReader<'_>) -> Option<QueueDeliv
     })
 }
 
-/// Builds the stand-in service of a queue without `deliver`, with all defaults. It lets a request be prepared as for forwarding.
+/// Builds the stand-in service of a queue without `deliver`, with all defaults. It lets a request
+/// be prepared as for forwarding.
 fn unserved(queue: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<Arc<ServiceConfig>> {
     let table = Spanned {
         value: r.read_default("{ endpoints = ['http://queue.invalid'] }", at)?,
@@ -151,7 +153,8 @@ fn unserved(queue: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<Arc<Servi
     }))
 }
 
-/// Returns the service to which the queue with this name delivers, or a placeholder service if the queue has no `deliver`.
+/// Returns the service to which the queue with this name delivers, or a placeholder service if the
+/// queue has no `deliver`.
 pub(super) fn service(
     name: &Spanned<Arc<str>>,
     known: &mut ConfigDefinitions,
@@ -171,7 +174,8 @@ pub(super) fn service(
     }
 }
 
-/// Reports queues of type `redis` if there is no `[redis]`. Returns whether there are any such queues.
+/// Reports queues of type `redis` if there is no `[redis]`. Returns whether there are any such
+/// queues.
 pub(super) fn use_redis(
     known: &ConfigDefinitions,
     has_redis: bool,
@@ -390,7 +394,8 @@ pub(super) fn enqueue(
     }))
 }
 
-/// Returns each queue that has no errors, with the route by which it delivers. A queue that no route names still delivers its messages.
+/// Returns each queue that has no errors, with the route by which it delivers. A queue that no
+/// route names still delivers its messages.
 pub(super) fn with_routes(
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
@@ -467,7 +472,8 @@ fn delivery_route(
     }
 }
 
-/// Builds a route to `service` for requests that the node itself originates, such as the deliveries of a queue.
+/// Builds a route to `service` for requests that the node itself originates, such as the deliveries
+/// of a queue.
 pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLocation) -> Route {
     let matcher = RouteMatcher {
         match_text: "".into(),

@@ -37,7 +37,8 @@ fn server(address: &Spanned<Arc<str>>, default_port: u16, r: &mut ConfigReader<'
     RedisServer { host, port }
 }
 
-/// Checks `credentials` of `[redis]`, and returns them. The node fetches the tokens for Redis with them.
+/// Checks `credentials` of `[redis]`, and returns them. The node fetches the tokens for Redis with
+/// them.
 fn token_credentials(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<UpstreamCredentials> {
     let written = table.credentials.as_ref()?;
     if let Some(password) = &table.password {

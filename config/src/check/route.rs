@@ -46,8 +46,8 @@ use std::{collections::HashMap, sync::Arc};
 
 pub(super) struct CheckedRoute {
     pub(super) route: Option<Arc<Route>>,
-    /// The route's id, matcher and location, for finding overlaps with other routes. They are set even if the route has errors elsewhere,
-    /// so that ambiguous routes are reported at once.
+    /// The route's id, matcher and location, for finding overlaps with other routes. They are set
+    /// even if the route has errors elsewhere, so that ambiguous routes are reported at once.
     pub(super) draft: Option<RouteDraft>,
 }
 
@@ -477,7 +477,8 @@ fn action(
         .map(RouteAction::Respond)
 }
 
-/// Warns of a service that hashes a capture which the route does not have: all requests would go to one endpoint.
+/// Warns of a service that hashes a capture which the route does not have: all requests would go to
+/// one endpoint.
 fn check_balance_capture(
     service: &ServiceConfig,
     at: Span,
@@ -720,8 +721,8 @@ pub(super) fn request(
     })
 }
 
-/// Checks `request.method`. HEAD and CONNECT are refused because their responses have another form than the caller expects, and TRACE
-/// because it would show the caller the headers that were added.
+/// Checks `request.method`. HEAD and CONNECT are refused because their responses have another form
+/// than the caller expects, and TRACE because it would show the caller the headers that were added.
 fn method(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<http::Method> {
     let is_method = written.bytes().all(|byte| byte.is_ascii_uppercase())
         && !matches!(&*written.value, "HEAD" | "CONNECT" | "TRACE");
@@ -762,7 +763,8 @@ pub(super) fn response(
     }
 }
 
-/// Reports a prefix that is not at the start of every path of the match: some requests would keep it.
+/// Reports a prefix that is not at the start of every path of the match: some requests would keep
+/// it.
 fn check_strip_prefix(strip: &Spanned<PathPrefix>, path: &PathPattern, r: &mut ConfigReader<'_>) {
     let begins = strip.0.len() <= path.segments.len()
         && strip.0.iter().zip(&path.segments).all(|(wanted, segment)| {
@@ -779,8 +781,8 @@ fn check_strip_prefix(strip: &Spanned<PathPrefix>, path: &PathPattern, r: &mut C
     }
 }
 
-/// Returns the deadlines of the route; missing keys come from its service. For a split they come from the first service, with a warning if
-/// the others differ.
+/// Returns the deadlines of the route; missing keys come from its service. For a split they come
+/// from the first service, with a warning if the others differ.
 pub(super) fn deadlines(
     written: &Spanned<DeadlinesOverride>,
     services: &[&Arc<ServiceConfig>],

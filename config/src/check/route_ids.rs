@@ -13,7 +13,8 @@ use std::{
     sync::Arc,
 };
 
-/// The preferred id of a route, written in the configuration or derived. The route gets it unless another route has it.
+/// The preferred id of a route, written in the configuration or derived. The route gets it unless
+/// another route has it.
 pub(super) enum WantedId {
     Written(Spanned<Arc<str>>),
     Derived(Arc<str>),

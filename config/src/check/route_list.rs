@@ -1,5 +1,5 @@
-//! Collects the routes of all configuration files and documents in one list. The routes of each source are either built together, or reused
-//! from an earlier configuration.
+//! Collects the routes of all configuration files and documents in one list. The routes of each
+//! source are either built together, or reused from an earlier configuration.
 
 use super::{
     ConfigDefinitions, Part, cors,
@@ -19,11 +19,13 @@ use crate::{
 use http::Method;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// The maximum number of differing builds cached for the routes of one configuration file or document. Checking a proposed change to the
-/// document `main` must not evict the routes being served.
+/// The maximum number of differing builds cached for the routes of one configuration file or
+/// document. Checking a proposed change to the document `main` must not evict the routes being
+/// served.
 const BUILDS_MAX: usize = 2;
 
-/// Builds or reuses the routes of all files and documents, and returns those without errors, each with an `index` of its own.
+/// Builds or reuses the routes of all files and documents, and returns those without errors, each
+/// with an `index` of its own.
 pub(super) fn routes(
     parts: &mut [&mut Part],
     defaults: Option<&DefaultsTable>,
@@ -46,7 +48,8 @@ pub(super) fn routes(
     };
     // What operators use is no input of routes.
     known.providers.take_uses();
-    // A warning about `[defaults]` may name the route or its limit, so that it is not the same for each.
+    // A warning about `[defaults]` may name the route or its limit, so that it is not the same for
+    // each.
     let mut warned = BTreeSet::new();
     let mut later_ids = &ids[..];
     let mut all = Vec::with_capacity(parts.len());
@@ -77,7 +80,8 @@ pub(super) fn routes(
         .zip(takes_head)
         .filter_map(|(checked, takes_head)| with_head(checked, takes_head))
         .collect();
-    // A slot that is free among some documents may be taken among all, so it is given to a copy and not kept.
+    // A slot that is free among some documents may be taken among all, so it is given to a copy and
+    // not kept.
     if !r.has_only_some {
         assign_slots(placed.iter_mut().map(|route| &mut **route));
     }
@@ -92,7 +96,8 @@ pub(super) fn routes(
     operations::warn_of_taken_requests(&routes, &drafts, r);
     overlap::check_plaintext_routes(&drafts, &known.listeners, r);
 
-    // After a header that cannot be read, unknown names are not reported, and a route may lack a limit without having an error.
+    // After a header that cannot be read, unknown names are not reported, and a route may lack a
+    // limit without having an error.
     for (part, built) in parts
         .iter_mut()
         .zip(all)
@@ -153,8 +158,8 @@ fn build(
     }
 }
 
-/// Adds `HEAD` to a route's methods or removes it, which depends on the other routes. The route is copied only if its methods change and an
-/// earlier configuration still shares it.
+/// Adds `HEAD` to a route's methods or removes it, which depends on the other routes. The route is
+/// copied only if its methods change and an earlier configuration still shares it.
 fn with_head(checked: &mut CheckedRoute, takes_head: bool) -> Option<&mut Arc<Route>> {
     let route = checked.route.as_mut()?;
     let written = &checked.draft.as_ref()?.matcher.methods;

@@ -1,7 +1,8 @@
 //! Decides whether the routes that were built for one configuration can be reused in another.
 //!
-//! A route depends on its `[[route]]` table, its id, `[defaults]`, the definitions that it refers to, and the node's local file. The
-//! document cache compares the table and the local file; this module compares the rest.
+//! A route depends on its `[[route]]` table, its id, `[defaults]`, the definitions that it refers
+//! to, and the node's local file. The document cache compares the table and the local file; this
+//! module compares the rest.
 
 use super::{
     ConfigDefinitions, Definitions, api::ApiDefinition, definitions::Uses, limit,
@@ -16,7 +17,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// The routes built from one configuration file or document, with the inputs that decide whether a later configuration can reuse them.
+/// The routes built from one configuration file or document, with the inputs that decide whether a
+/// later configuration can reuse them.
 pub(super) struct BuiltRoutes {
     pub(super) routes: Vec<CheckedRoute>,
     /// Whether any of these routes has the key `cors`, whatever its value.
@@ -42,12 +44,13 @@ pub(super) struct RouteInputs {
 pub(super) enum DefaultsInEffect {
     None,
     Known(Arc<DefaultsIdentity>),
-    /// There is a `[defaults]` table, but it has no comparison key, as when its file has errors. Routes built with it are not reused.
+    /// There is a `[defaults]` table, but it has no comparison key, as when its file has errors.
+    /// Routes built with it are not reused.
     Unknown,
 }
 
-/// A comparison key for a `[defaults]` table: equal if the same values are at the same source locations. Locations count because routes
-/// have them in warnings and inline limits.
+/// A comparison key for a `[defaults]` table: equal if the same values are at the same source
+/// locations. Locations count because routes have them in warnings and inline limits.
 #[derive(PartialEq, Eq)]
 pub(super) struct DefaultsIdentity {
     pub(super) file: u32,
@@ -57,7 +60,8 @@ pub(super) struct DefaultsIdentity {
 }
 
 impl RouteInputs {
-    /// Returns the `[defaults]` in effect, and the services, limits and other definitions that routes have looked up since the last call.
+    /// Returns the `[defaults]` in effect, and the services, limits and other definitions that
+    /// routes have looked up since the last call.
     pub(super) fn take(defaults: &DefaultsInEffect, known: &mut ConfigDefinitions) -> Self {
         Self {
             defaults: defaults.clone(),
@@ -85,7 +89,8 @@ impl BuiltRoutes {
             .chain(limits.definitions.iter().map(|it| &it.name))
     }
 
-    /// Whether the routes and the definitions they use are free of errors. Only such routes are kept for reuse.
+    /// Whether the routes and the definitions they use are free of errors. Only such routes are
+    /// kept for reuse.
     pub(super) fn is_complete(&self) -> bool {
         fn are_valid<T>(uses: &Uses<T>) -> bool {
             uses.definitions
@@ -113,8 +118,8 @@ impl BuiltRoutes {
             && are_valid(processors)
     }
 
-    /// Whether these cached routes can be reused in a new configuration: building them again would give the same routes, apart from
-    /// references to replaced definitions.
+    /// Whether these cached routes can be reused in a new configuration: building them again would
+    /// give the same routes, apart from references to replaced definitions.
     pub(super) fn fits(
         &self,
         ids: &[RouteId],
@@ -152,7 +157,8 @@ impl BuiltRoutes {
             && are_alike(processors, &known.processors, |a, b| a.config.eq_ignoring_place(&b.config))
     }
 
-    /// Returns these cached routes for reuse in a compatible configuration, pointing at its services, limits and other definitions.
+    /// Returns these cached routes for reuse in a compatible configuration, pointing at its
+    /// services, limits and other definitions.
     pub(super) fn use_again(
         mut self,
         defaults: &DefaultsInEffect,
@@ -192,8 +198,8 @@ impl BuiltRoutes {
     }
 }
 
-/// Whether each definition in `uses`, which cached routes were built with, is still in `known`: as the same object, or as one for which
-/// `is_alike` holds.
+/// Whether each definition in `uses`, which cached routes were built with, is still in `known`: as
+/// the same object, or as one for which `is_alike` holds.
 fn are_alike<T>(uses: &Uses<T>, known: &Definitions<T>, is_alike: fn(&T, &T) -> bool) -> bool {
     let fits = |before: &Definition<T>| {
         let now = known
@@ -218,7 +224,8 @@ fn are_same<T>(uses: &Uses<T>, known: &Definitions<T>) -> bool {
     are_alike(uses, known, |_, _| false)
 }
 
-/// Whether two services are equal apart from their endpoints. Endpoints change most often, and no check of a single route reads them.
+/// Whether two services are equal apart from their endpoints. Endpoints change most often, and no
+/// check of a single route reads them.
 fn is_same_for_routes(a: &ServiceConfig, b: &ServiceConfig) -> bool {
     a.eq_ignoring_place(&ServiceConfig {
         endpoints: a.endpoints.clone(),
@@ -228,7 +235,8 @@ fn is_same_for_routes(a: &ServiceConfig, b: &ServiceConfig) -> bool {
     })
 }
 
-/// Points a route at the definitions that have replaced the ones it uses. The route is copied only if any was replaced.
+/// Points a route at the definitions that have replaced the ones it uses. The route is copied only
+/// if any was replaced.
 fn refer_to_current(route: &mut Arc<Route>, known: &ConfigDefinitions) {
     fn replace<T>(definition: &mut Arc<T>, name: fn(&T) -> &str, known: &Definitions<T>) {
         if let Some(current) = successor(definition, name(definition), known) {
@@ -289,8 +297,8 @@ fn is_outdated(route: &Route, known: &ConfigDefinitions) -> bool {
         || route.inner_routes().any(|route| is_outdated(route, known))
 }
 
-/// Returns the definition that `name` has in `known`, if that is another object than `definition`. Returns `None` for a limit that is
-/// written inline in a route, because `known` does not list it.
+/// Returns the definition that `name` has in `known`, if that is another object than `definition`.
+/// Returns `None` for a limit that is written inline in a route, because `known` does not list it.
 fn successor<'k, T>(
     definition: &Arc<T>,
     name: &str,

@@ -210,7 +210,8 @@ fn keyed_balance(table: BalanceTable, r: &mut ConfigReader<'_>) -> Option<Balanc
     None
 }
 
-/// Checks and returns the `base_path` of a service. Returns `None` also for `/`, which changes no path.
+/// Checks and returns the `base_path` of a service. Returns `None` also for `/`, which changes no
+/// path.
 fn base_path(table: &ServiceTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let written = table
         .base_path
@@ -393,8 +394,8 @@ pub(super) fn endpoint_tls(
     })
 }
 
-/// Returns the files of a client certificate. If only one of `cert` and `key` is set, reports an error at `at`. `at` is `None` if the table
-/// has other errors, and nothing is reported then.
+/// Returns the files of a client certificate. If only one of `cert` and `key` is set, reports an
+/// error at `at`. `at` is `None` if the table has other errors, and nothing is reported then.
 pub(super) fn client_identity(
     cert: Option<&Spanned<InputFile>>,
     key: Option<&Spanned<InputFile>>,

@@ -77,7 +77,8 @@ pub(super) fn tokens(
     }
 }
 
-/// Warns of settings with which the gateway's own token endpoint would issue no token, or none of its tokens would be accepted.
+/// Warns of settings with which the gateway's own token endpoint would issue no token, or none of
+/// its tokens would be accepted.
 pub(super) fn check_use(
     tokens: &TokensConfig,
     listeners: &Definitions<ListenerConfig>,

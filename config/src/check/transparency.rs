@@ -1,4 +1,5 @@
-//! Applies the relaxed defaults of `transparent` routes. They affect only keys that are neither set explicitly nor locked by `[defaults]`.
+//! Applies the relaxed defaults of `transparent` routes. They affect only keys that are neither set
+//! explicitly nor locked by `[defaults]`.
 
 use crate::{
     ByteSize, ListenerBounds, Route, RouteAction, TRANSPARENT_TIMEOUT, TransparentListener,
@@ -12,11 +13,13 @@ use crate::{
     problem::codes,
 };
 
-/// The longest request target accepted over HTTP/1 and HTTP/2, and a size of the request head that has room for it.
+/// The longest request target accepted over HTTP/1 and HTTP/2, and a size of the request head that
+/// has room for it.
 const URI_SIZE: ByteSize = ByteSize(64 << 10);
 const HEAD_SIZE: ByteSize = ByteSize(128 << 10);
 
-/// Applies the defaults of `transparent` to a route that sets it. `table` already includes the values of `[defaults]`.
+/// Applies the defaults of `transparent` to a route that sets it. `table` already includes the
+/// values of `[defaults]`.
 pub(super) fn apply(
     route: &mut Route,
     table: &RouteTable,
@@ -55,8 +58,9 @@ pub(super) fn apply(
     restrict_paths(route, table);
 }
 
-/// Restores the configured rules for encoded slashes, semicolons, double slashes and double escapes on a `transparent` route whose path an
-/// external service judges. shoal cannot test other readings of a path against that service's rules.
+/// Restores the configured rules for encoded slashes, semicolons, double slashes and double escapes
+/// on a `transparent` route whose path an external service judges. shoal cannot test other readings
+/// of a path against that service's rules.
 pub(super) fn restrict_paths(route: &mut Route, table: &RouteTable) {
     if route.transparent && route.has_path_judged() {
         route.encoded_slash = table.encoded_slash.value == KeepOrReject::Keep;

@@ -9,7 +9,8 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// The minimum length of a webhook secret. A shorter one can be brute-forced from one signed request.
+/// The minimum length of a webhook secret. A shorter one can be brute-forced from one signed
+/// request.
 const SECRET_MIN: usize = 16;
 
 const SECRET_PREFIX: &str = "whsec_";
@@ -106,8 +107,8 @@ fn text_secret(secret: &Spanned<Secret>, is_from_stripe: bool, r: &mut ConfigRea
     secret.value.clone()
 }
 
-/// Checks a base64 secret and returns its digits without prefix and padding. A decoder that skips unknown characters would turn a mistyped
-/// secret into a short key.
+/// Checks a base64 secret and returns its digits without prefix and padding. A decoder that skips
+/// unknown characters would turn a mistyped secret into a short key.
 fn base64_secret(secret: &Spanned<Secret>, r: &mut ConfigReader<'_>) -> Secret {
     let text = secret.reveal().trim();
     // Supabase shows its secrets with the version of the signature before them.
@@ -152,7 +153,8 @@ fn check_length(bytes: usize, secret: &Spanned<Secret>, r: &mut ConfigReader<'_>
     }
 }
 
-/// Reports route settings that cannot work with webhook signatures as authentication, such as optional `auth`, `scopes` or WebSockets.
+/// Reports route settings that cannot work with webhook signatures as authentication, such as
+/// optional `auth`, `scopes` or WebSockets.
 pub(super) fn check_route(
     table: &RouteTable,
     providers: &[Arc<AuthProvider>],

@@ -5,8 +5,8 @@ use crate::{GatewayConfig, Route};
 use std::{collections::BTreeSet, sync::Arc};
 
 impl ConfigDiff {
-    /// Returns the routes of the new configuration that are added or changed, or that use an added or changed service, limit or processor.
-    /// A route may be listed twice.
+    /// Returns the routes of the new configuration that are added or changed, or that use an added
+    /// or changed service, limit or processor. A route may be listed twice.
     pub fn affected_routes<'g>(&self, new: &'g GatewayConfig) -> Vec<&'g Arc<Route>> {
         let [services, limits] = [&self.services, &self.limits].map(|it| {
             it.changed

@@ -1,7 +1,9 @@
-//! Finds routes with access restrictions that a new configuration opens to every caller, or to more callers than before.
+//! Finds routes with access restrictions that a new configuration opens to every caller, or to more
+//! callers than before.
 //!
-//! One missing file can cause that: without any `[auth.NAME]`, routes that name no provider require no authentication. This module decides
-//! which changes need `--allow-open` and which only get a warning. `protection.rs` compares the routes.
+//! One missing file can cause that: without any `[auth.NAME]`, routes that name no provider require
+//! no authentication. This module decides which changes need `--allow-open` and which only get a
+//! warning. `protection.rs` compares the routes.
 
 mod judge;
 mod moved_operations;
@@ -18,8 +20,8 @@ use std::{
     sync::Arc,
 };
 
-/// Returns the ids of the routes that were protected in `old` and admit every caller in `new`. For a removed route, the string also names
-/// the open route that now takes its requests.
+/// Returns the ids of the routes that were protected in `old` and admit every caller in `new`. For
+/// a removed route, the string also names the open route that now takes its requests.
 pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
     of_routes(Judge {
         old,
@@ -28,8 +30,8 @@ pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> 
     })
 }
 
-/// Returns the routes that lose their protection, like [`opened_routes`], and also the protected routes that lose some of their requests to
-/// an unprotected one.
+/// Returns the routes that lose their protection, like [`opened_routes`], and also the protected
+/// routes that lose some of their requests to an unprotected one.
 pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
     of_change(Judge {
         old,
@@ -38,8 +40,8 @@ pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str
     })
 }
 
-/// Returns the routes whose access checks a configuration change weakens without admitting every caller. Each string also names those
-/// checks.
+/// Returns the routes whose access checks a configuration change weakens without admitting every
+/// caller. Each string also names those checks.
 pub(super) fn weakened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
     of_change(Judge {
         old,
@@ -50,7 +52,8 @@ pub(super) fn weakened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Ve
 
 fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
     let Judge { old, new, .. } = judge;
-    // A route loses a guard with a processor that goes into shadow mode or a listener that drops its list, and is still the same route.
+    // A route loses a guard with a processor that goes into shadow mode or a listener that drops
+    // its list, and is still the same route.
     let is_same =
         |(a, b): (&ProcessorWithRoute, &ProcessorWithRoute)| a.config.eq_ignoring_place(&b.config);
     let lists = |gateway: &GatewayConfig| {
@@ -112,8 +115,9 @@ fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
     all.filter(|id| named.insert(Arc::clone(id))).collect()
 }
 
-/// Returns the ids of the API operations whose access checks a configuration change weakens, although it does not weaken those of their
-/// route as a whole. If the old route `was` or the new route `is` lacks an operation, that route's general settings stand in for it.
+/// Returns the ids of the API operations whose access checks a configuration change weakens,
+/// although it does not weaken those of their route as a whole. If the old route `was` or the new
+/// route `is` lacks an operation, that route's general settings stand in for it.
 fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
     fn by_id(route: &Route) -> BTreeMap<&str, &Route> {
         route
@@ -200,13 +204,15 @@ fn of_change(judge: Judge<'_>) -> Vec<Arc<str>> {
     all
 }
 
-/// Returns the routes whose access checks a configuration change weakens, like [`of_routes`]. Also builds a sample request from the match
-/// of each new or changed route, and reports if a stricter route got that request before, whatever the services of the two are.
+/// Returns the routes whose access checks a configuration change weakens, like [`of_routes`]. Also
+/// builds a sample request from the match of each new or changed route, and reports if a stricter
+/// route got that request before, whatever the services of the two are.
 fn for_typical_requests(judge: Judge<'_>) -> Vec<Arc<str>> {
     let Judge { old, new, .. } = judge;
     let takes_protected = |is: &Arc<Route>| {
         let was = successor(is, old).filter(|was| was.id != is.id && judge.is_loss(was, is))?;
-        // An example may not meet a regular expression, so a route that the old configuration has as it is takes nothing.
+        // An example may not meet a regular expression, so a route that the old configuration has
+        // as it is takes nothing.
         let is_new = old
             .routes
             .with_id(is.id.as_str())
@@ -226,7 +232,8 @@ fn for_typical_requests(judge: Judge<'_>) -> Vec<Arc<str>> {
         .collect()
 }
 
-/// Builds a sample request from the match of the route `gone`, and returns the route of `new` that would get it.
+/// Builds a sample request from the match of the route `gone`, and returns the route of `new` that
+/// would get it.
 fn successor<'g>(gone: &Route, new: &'g GatewayConfig) -> Option<&'g Arc<Route>> {
     let matcher = &gone.matcher;
     let path = matcher.path.example("0");

@@ -1,10 +1,12 @@
-//! Finds the routes that differ between two configurations. A route with several matches counts once.
+//! Finds the routes that differ between two configurations. A route with several matches counts
+//! once.
 
 use super::{ResourceChanges, changes, routes_that_may_differ};
 use crate::{GatewayConfig, Route};
 use std::sync::Arc;
 
-/// The name that a configuration diff lists among the changed routes if the error responses to requests that match no route have changed.
+/// The name that a configuration diff lists among the changed routes if the error responses to
+/// requests that match no route have changed.
 const DEFAULTS: &str = "[defaults]";
 
 pub(super) fn route_changes(old: &GatewayConfig, new: &GatewayConfig) -> ResourceChanges {

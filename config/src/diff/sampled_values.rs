@@ -1,12 +1,15 @@
-//! Finds out whether a draft (a proposed configuration) tests request values, such as claims and headers, in a new way.
+//! Finds out whether a draft (a proposed configuration) tests request values, such as claims and
+//! headers, in a new way.
 //!
-//! The impact report names the callers that a draft would refuse. A few drafts with different constants would reveal any such value. So an
-//! operator with the viewer role is shown no impact report for such a draft.
+//! The impact report names the callers that a draft would refuse. A few drafts with different
+//! constants would reveal any such value. So an operator with the viewer role is shown no impact
+//! report for such a draft.
 
 use crate::{GatewayConfig, ParameterPlace, Route, VersionSource};
 use std::{cell::LazyCell, collections::HashSet};
 
-/// Returns the id of the first route of `new` that tests request values, such as claims and headers, in a way that no route of `old` does.
+/// Returns the id of the first route of `new` that tests request values, such as claims and
+/// headers, in a way that no route of `old` does.
 pub fn asks_about_values<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) -> Option<&'g str> {
     let (_, changed) = super::routes_that_may_differ(old, new);
     let asked = LazyCell::new(|| {
@@ -25,7 +28,8 @@ pub fn asks_about_values<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) -> 
         .map(|route| route.id.as_str())
 }
 
-/// Returns each test that a route makes on request values, as a string that changes when the test does.
+/// Returns each test that a route makes on request values, as a string that changes when the test
+/// does.
 fn questions(route: &Route) -> Vec<String> {
     let matcher = &route.matcher;
     let mut all: Vec<String> = matcher

@@ -1,12 +1,13 @@
-//! Finds cases in which a configuration change gives an existing route's derived id to a new route, which would inherit its counters and
-//! usage.
+//! Finds cases in which a configuration change gives an existing route's derived id to a new route,
+//! which would inherit its counters and usage.
 
 use crate::{
     ConfigProblem, GatewayConfig, Route, gateway::common_requests::is_same,
     names::route_id_from_match, problem::codes,
 };
 
-/// Returns an error for each new route that would take the id of an existing route, which would then get a numeric suffix on its id.
+/// Returns an error for each new route that would take the id of an existing route, which would
+/// then get a numeric suffix on its id.
 pub fn taken_ids(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ConfigProblem> {
     let is_it = |a: &Route, b: &Route| {
         a.place.document() == b.place.document() && is_same(&a.matcher, &b.matcher)
@@ -26,7 +27,8 @@ pub fn taken_ids(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ConfigProblem>
         let before = ids
             .map_while(|id| old.routes.get(&id))
             .find(|before| is_it(before, older))?;
-        // Where a route is removed, those after it move up. That is not held against the one that removes it.
+        // Where a route is removed, those after it move up. That is not held against the one that
+        // removes it.
         let taker = new
             .routes
             .get(before.id.as_str())

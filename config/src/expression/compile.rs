@@ -1,7 +1,8 @@
 //! Parses an expression, checks its names and types, and prepares its tree for evaluation.
 //!
-//! The cost of an evaluation is limited by counting the size of each input and loop variable whenever it is read. No function's result is
-//! larger than a fixed multiple of its arguments, and results that can be larger than the arguments are counted as well.
+//! The cost of an evaluation is limited by counting the size of each input and loop variable
+//! whenever it is read. No function's result is larger than a fixed multiple of its arguments, and
+//! results that can be larger than the arguments are counted as well.
 
 use super::{
     DEPTH_MAX, Expression, Input, InputForm, InputRead, LENGTH_MAX, Wanted,
@@ -22,14 +23,16 @@ use cel::{
 };
 use std::ops::Range;
 
-/// The functions whose cost is the product of the lengths of their strings, and the longest string argument that they accept.
+/// The functions whose cost is the product of the lengths of their strings, and the longest string
+/// argument that they accept.
 const MULTIPLYING: [&str; 4] = ["replace", "join", "indexOf", "lastIndexOf"];
 const FACTOR_MAX: usize = 64;
 
 /// The maximum size of a compiled regular expression, in bytes.
 const PATTERN_SIZE_MAX: usize = 1 << 20;
 
-/// The accumulator variable in which CEL's standard macros, such as `all` and `map`, collect their result.
+/// The accumulator variable in which CEL's standard macros, such as `all` and `map`, collect their
+/// result.
 const RESULT: &str = "@result";
 
 #[rustfmt::skip]
@@ -283,8 +286,8 @@ impl Compiler<'_> {
         }
     }
 
-    /// If the syntax node reads a member of the request, as in `query.a`, returns the group (`query`), the member's name, and the form of
-    /// the read: value, optional or presence test.
+    /// If the syntax node reads a member of the request, as in `query.a`, returns the group
+    /// (`query`), the member's name, and the form of the read: value, optional or presence test.
     fn member_read<'e>(&self, expr: &'e Expr) -> Option<(&'e IdedExpr, &'e str, InputForm)> {
         let (group, name, form) = match expr {
             Expr::Select(select) => (
@@ -591,7 +594,8 @@ fn literal_text(node: &IdedExpr) -> Option<&str> {
     }
 }
 
-/// Wraps a node of the syntax tree so that the size of its value counts towards the evaluation's work limit.
+/// Wraps a node of the syntax tree so that the size of its value counts towards the evaluation's
+/// work limit.
 fn count_size(node: &mut IdedExpr) {
     let work = IdedExpr {
         id: node.id,

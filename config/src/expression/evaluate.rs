@@ -1,4 +1,5 @@
-//! Evaluates a CEL expression for one request. An error is a sentence that contains no data sent by the caller.
+//! Evaluates a CEL expression for one request. An error is a sentence that contains no data sent by
+//! the caller.
 
 use super::{
     Expression, InputForm, InputRead, InputValue, RequestInputs, TURNS_MAX, WORK_MAX,
@@ -124,7 +125,8 @@ impl Names<'_> {
         })
     }
 
-    /// Describes an evaluation error without request data. The `cel` crate's own messages quote the values that an operation rejected.
+    /// Describes an evaluation error without request data. The `cel` crate's own messages quote the
+    /// values that an operation rejected.
     fn sentence(&self, error: &ExecutionError) -> String {
         let is_written =
             |name: &str| !self.expression.is_masked && self.expression.text.contains(name);

@@ -32,18 +32,20 @@ pub enum InputForm {
     Value,
     /// A test for presence: `has(query.a)` or `'a' in query`.
     Presence,
-    /// A read with CEL's optional syntax, `query.?a`, which does not fail if the request lacks the value.
+    /// A read with CEL's optional syntax, `query.?a`, which does not fail if the request lacks the
+    /// value.
     Optional,
 }
 
-/// The value that a request supplies for one input of a CEL expression, or the reason why it supplies none.
+/// The value that a request supplies for one input of a CEL expression, or the reason why it
+/// supplies none.
 pub enum InputValue<'a> {
     Text(Cow<'a, str>),
     Texts(&'a [Arc<str>]),
     Json(&'a serde_json::Value),
     Missing,
-    /// The CEL expression's input is present but has no single value. The string ends a sentence about it, such as "is sent more than
-    /// once".
+    /// The CEL expression's input is present but has no single value. The string ends a sentence
+    /// about it, such as "is sent more than once".
     Unclear(&'static str),
     /// Neither the input's value nor its presence can be determined for this request.
     Unknown(&'static str),
@@ -53,7 +55,8 @@ pub trait RequestInputs: Sync {
     fn read(&self, input: &Input) -> InputValue<'_>;
 }
 
-/// The top-level names in CEL expressions whose members are values of the request, such as `query` in `query.a`.
+/// The top-level names in CEL expressions whose members are values of the request, such as `query`
+/// in `query.a`.
 pub(super) const GROUPS: [&str; 7] = [
     "path", "query", "headers", "cookie", "claim", "client", "cert",
 ];
@@ -82,8 +85,8 @@ impl Input {
             .map(|(_, input)| input)
     }
 
-    /// Returns the request value that `group.name` reads in a CEL expression, where `group` is one of the [`GROUPS`], such as `query`. The
-    /// error says which names would be valid.
+    /// Returns the request value that `group.name` reads in a CEL expression, where `group` is one
+    /// of the [`GROUPS`], such as `query`. The error says which names would be valid.
     pub(super) fn member(group: &str, name: &str) -> Result<Self, String> {
         Ok(match group {
             "path" => Self::Capture(name.into()),
@@ -122,7 +125,8 @@ impl Input {
             )
     }
 
-    /// Whether this input is `null` when it has no value. CEL cannot test a plain name for presence.
+    /// Whether this input is `null` when it has no value. CEL cannot test a plain name for
+    /// presence.
     pub(super) fn may_be_null(&self) -> bool {
         matches!(
             self,

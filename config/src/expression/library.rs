@@ -1,5 +1,5 @@
-//! The functions available in CEL expressions: the standard ones, the string and network extensions, and two internal functions whose calls
-//! only `compile` generates.
+//! The functions available in CEL expressions: the standard ones, the string and network
+//! extensions, and two internal functions whose calls only `compile` generates.
 
 use super::{TURNS_MAX, WORK_MAX};
 use cel::{
@@ -20,7 +20,8 @@ use std::{
     },
 };
 
-/// The internal function that matches a string against a [`Pattern`]. The `cel` crate's `matches` would compile its pattern at every call.
+/// The internal function that matches a string against a [`Pattern`]. The `cel` crate's `matches`
+/// would compile its pattern at every call.
 pub(super) const MATCHES: &str = "@matches";
 /// The internal function that adds the size of a value to the [`Work`] and returns the value.
 pub(super) const COUNT: &str = "@count";
@@ -31,7 +32,8 @@ pub(super) const INPUT: &str = "@i";
 /// The prefix of the numbered CEL identifiers that are generated for regular expressions.
 pub(super) const PATTERN: &str = "@p";
 
-/// The bytes that each entry of a list or map adds to the cost of a CEL evaluation, in addition to the size of its content.
+/// The bytes that each entry of a list or map adds to the cost of a CEL evaluation, in addition to
+/// the size of its content.
 const ENTRY_SIZE: usize = 16;
 
 pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {
@@ -50,7 +52,8 @@ pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {
     Arc::new(env)
 });
 
-/// The root CEL context. Each evaluation runs in a scope within it, so that workers share no reference count.
+/// The root CEL context. Each evaluation runs in a scope within it, so that workers share no
+/// reference count.
 pub(super) static ROOT: LazyLock<Context<'static, 'static>> =
     LazyLock::new(|| Context::with_env(Arc::clone(&LIBRARY)));
 

@@ -1,4 +1,5 @@
-//! Infers the result type of a CEL operator or function from its argument types, and detects arguments of the wrong type.
+//! Infers the result type of a CEL operator or function from its argument types, and detects
+//! arguments of the wrong type.
 
 use super::library::LIBRARY;
 use cel::common::{
@@ -64,7 +65,8 @@ impl ValueType {
         if self == other { self } else { Any }
     }
 
-    /// Returns the type of the loop variable when iterating over this type, or `None` if it cannot be iterated.
+    /// Returns the type of the loop variable when iterating over this type, or `None` if it cannot
+    /// be iterated.
     pub(super) fn entry(&self) -> Option<Self> {
         if let List(entry) = self {
             Some(Self::clone(entry))
@@ -73,7 +75,8 @@ impl ValueType {
         }
     }
 
-    /// Returns the type that results from indexing a value of this type with `key`, or `None` if it cannot be indexed that way.
+    /// Returns the type that results from indexing a value of this type with `key`, or `None` if it
+    /// cannot be indexed that way.
     pub(super) fn indexed(&self, key: &Self) -> Option<Self> {
         match self {
             Optional(inner) => Some(Optional(Box::new(inner.indexed(key)?))),
@@ -149,8 +152,8 @@ pub(super) fn of_operator(name: &str, args: &[ValueType]) -> Option<ValueType> {
     }
 }
 
-/// Returns the result type of a function. The first of `args` is the target of a member function. The error lists the forms that the
-/// function has.
+/// Returns the result type of a function. The first of `args` is the target of a member function.
+/// The error lists the forms that the function has.
 pub(super) fn of_function(
     name: &str,
     is_member: bool,

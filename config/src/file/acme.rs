@@ -4,17 +4,21 @@ use super::{reader::SharedStr, reference::InputFile, section::section, value::On
 use crate::Secret;
 
 section! {
-    /// The ACME certificate authority (CA) that issues and renews the certificates for the host names in a listener's `tls.acme`.
+    /// The ACME certificate authority (CA) that issues and renews the certificates for the host
+    /// names in a listener's `tls.acme`.
     AcmeTable {
         /// URL of the CA's ACME directory. When it changes, all certificates are ordered again.
         directory: SharedStr = required,
-        /// Whether you agree to the CA's terms of service. No certificate is ordered unless this is `true`.
+        /// Whether you agree to the CA's terms of service. No certificate is ordered unless this is
+        /// `true`.
         accept_terms: bool = false,
         /// Email addresses for the ACME account. Some CAs require one.
         contact: OneOrMany<SharedStr>,
-        /// PEM file with the CA certificates used to verify the ACME server at `directory`. Default: the system's CA certificates.
+        /// PEM file with the CA certificates used to verify the ACME server at `directory`.
+        /// Default: the system's CA certificates.
         ca: InputFile,
-        /// External account binding (EAB), which links the ACME account to your existing account with the CA.
+        /// External account binding (EAB), which links the ACME account to your existing account
+        /// with the CA.
         external_account: ExternalAccountTable,
     }
 }

@@ -14,32 +14,40 @@ use crate::{
 use std::path::PathBuf;
 
 section! {
-    /// Resources of this node that configuration documents may use. The permissions of all entries are combined.
+    /// Resources of this node that configuration documents may use. The permissions of all entries
+    /// are combined.
     AllowTable {
-        /// Names of the documents to which this entry applies, such as `["orders*"]`; `*` matches any characters. Default: all documents.
-        /// Kubernetes objects need a pattern that begins with `k8s/`, such as `["k8s/shop/*"]` for a namespace.
+        /// Names of the documents to which this entry applies, such as `["orders*"]`; `*` matches
+        /// any characters. Default: all documents. Kubernetes objects need a pattern that begins
+        /// with `k8s/`, such as `["k8s/shop/*"]` for a namespace.
         documents: OneOrMany<SharedStr>,
-        /// Files and directories (with everything below them) that configuration documents may name. A symbolic link counts as its target.
+        /// Files and directories (with everything below them) that configuration documents may
+        /// name. A symbolic link counts as its target.
         files: OneOrMany<AllowedPath> = [],
         /// Environment variables that configuration documents may read, such as `["SHOP_*"]`.
         env: OneOrMany<SharedStr> = [],
-        /// Key Vault secrets and certificates that configuration documents may read, in any version, such as
-        /// `["https://shop.vault.azure.net/secrets/orders-*"]`.
+        /// Key Vault secrets and certificates that configuration documents may read, in any
+        /// version, such as `["https://shop.vault.azure.net/secrets/orders-*"]`.
         key_vault: OneOrMany<VaultPattern> = [],
-        /// Identities of the node that configuration documents may use. `azure`: its managed identity and workload identity, for
-        /// `credentials`. `kubernetes`: its service account, for `k8s://` endpoints. `clients`: its authority over clients, for
-        /// `account`, which issues keys with any scope, and for `clients = "records"`.
+        /// Identities of the node that configuration documents may use. `azure`: its managed
+        /// identity and workload identity, for `credentials`. `kubernetes`: its service account,
+        /// for `k8s://` endpoints. `clients`: its authority over clients, for `account`, which
+        /// issues keys with any scope, and for `clients = "records"`.
         identities: OneOrMany<NodeIdentity> = [],
-        /// Restricted addresses that configuration documents may connect to, each an address with or without a port, or a network.
-        /// Restricted are link-local addresses, cloud metadata services, and addresses with the port of this node's admin API or cluster
-        /// listener. Other addresses need no entry.
+        /// Restricted addresses that configuration documents may connect to, each an address with
+        /// or without a port, or a network. Restricted are link-local addresses, cloud metadata
+        /// services, and addresses with the port of this node's admin API or cluster listener.
+        /// Other addresses need no entry.
         addresses: OneOrMany<AllowedAddress> = [],
-        /// Names of the `[auth.NAME]` providers in this configuration that Kubernetes objects may refer to.
+        /// Names of the `[auth.NAME]` providers in this configuration that Kubernetes objects may
+        /// refer to.
         providers: OneOrMany<SharedStr> = [],
-        /// Names of the `[limit.NAME]` limits in this configuration that Kubernetes objects may refer to.
+        /// Names of the `[limit.NAME]` limits in this configuration that Kubernetes objects may
+        /// refer to.
         limits: OneOrMany<SharedStr> = [],
-        /// Hosts that Kubernetes objects may use, such as `["oauth2-proxy.auth.svc.cluster.local"]`: the targets of ExternalName Services,
-        /// and the IP addresses and Services in other namespaces that their authentication providers call.
+        /// Hosts that Kubernetes objects may use, such as
+        /// `["oauth2-proxy.auth.svc.cluster.local"]`: the targets of ExternalName Services, and the
+        /// IP addresses and Services in other namespaces that their authentication providers call.
         hosts: OneOrMany<SharedStr> = [],
     }
 }

@@ -15,9 +15,11 @@ use toml::de::DeValue;
 section! {
     /// An API with several versions. Routes name it with `api = "NAME"` instead of a service.
     ApiTable {
-        /// Where in a request callers specify the API version; the first source that has a version is used. `path`: the `{version}` segment
-        /// of the route's match. `header:NAME` and `query:NAME`: the value of that header or parameter, such as `v2` or `2`. `media_type`:
-        /// `Accept: application/vnd.shop.v2+json` or `application/json;version=2`, or the `Content-Type` if `Accept` has no version.
+        /// Where in a request callers specify the API version; the first source that has a version
+        /// is used. `path`: the `{version}` segment of the route's match. `header:NAME` and
+        /// `query:NAME`: the value of that header or parameter, such as `v2` or `2`. `media_type`:
+        /// `Accept: application/vnd.shop.v2+json` or `application/json;version=2`, or the
+        /// `Content-Type` if `Accept` has no version.
         from: OneOrMany<VersionSource> = "path",
         /// API version for requests that specify none. If unset, such requests get 404.
         default: SharedStr,
@@ -35,20 +37,26 @@ section! {
         request: RequestTable = {},
         /// Changes to responses of this API version, applied after those of the route.
         response: ResponseTable = {},
-        /// JSON Schema file that request bodies for this API version must match. Overrides the route's `validate`.
+        /// JSON Schema file that request bodies for this API version must match. Overrides the
+        /// route's `validate`.
         validate: BodyValidation,
-        /// OpenAPI document against which requests for this API version are validated. Overrides `openapi` of the route and of the service.
+        /// OpenAPI document against which requests for this API version are validated. Overrides
+        /// `openapi` of the route and of the service.
         openapi: OpenApiChoice,
-        /// Date on which this API version was or will be deprecated, such as `2026-09-01`. It is sent in the `Deprecation` response header
-        /// (RFC 9745).
+        /// Date on which this API version was or will be deprecated, such as `2026-09-01`. It is
+        /// sent in the `Deprecation` response header (RFC 9745).
         deprecated: Moment,
-        /// Date on which this API version is retired. It is sent in the `Sunset` response header (RFC 8594).
+        /// Date on which this API version is retired. It is sent in the `Sunset` response header
+        /// (RFC 8594).
         sunset: Moment,
-        /// Whether requests for this API version are still served after its `sunset` date, or get 410.
+        /// Whether requests for this API version are still served after its `sunset` date, or
+        /// get 410.
         after_sunset: AfterSunset = "serve",
-        /// URL or path of the API version that succeeds this one. It is sent in a `Link` response header.
+        /// URL or path of the API version that succeeds this one. It is sent in a `Link` response
+        /// header.
         successor: LinkTarget,
-        /// URL or path of a page that explains how to migrate from this API version. It is sent in a `Link` response header.
+        /// URL or path of a page that explains how to migrate from this API version. It is sent in
+        /// a `Link` response header.
         docs: LinkTarget,
     }
 }

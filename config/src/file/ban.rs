@@ -13,22 +13,25 @@ use std::time::Duration;
 use toml::de::DeValue;
 
 section! {
-    /// A rule that temporarily bans a caller on all nodes after it has received too many error responses.
+    /// A rule that temporarily bans a caller on all nodes after it has received too many error
+    /// responses.
     BanTable {
-        /// Responses that count towards a ban: statuses from 300 to 499, including those from endpoints, and shoal's own error codes such
-        /// as `"E4011"`.
+        /// Responses that count towards a ban: statuses from 300 to 499, including those from
+        /// endpoints, and shoal's own error codes such as `"E4011"`.
         count: OneOrMany<BanCause> = required,
-        /// Number of counted responses per period at which a caller is banned, summed over all nodes. The period can be from one second to
-        /// one day.
+        /// Number of counted responses per period at which a caller is banned, summed over all
+        /// nodes. The period can be from one second to one day.
         after: Rate = required,
         /// Duration of a ban, from one second to 30 days.
         r#for: Duration = "10m",
-        /// What identifies a banned caller: its IP address (for IPv6, its /64 network), or the client that owns a valid credential.
+        /// What identifies a banned caller: its IP address (for IPv6, its /64 network), or the
+        /// client that owns a valid credential.
         key: BanKeyKind = "client_ip",
-        /// Networks that are exempt from this ban rule: their requests are neither counted nor refused.
+        /// Networks that are exempt from this ban rule: their requests are neither counted nor
+        /// refused.
         except: SpannedList<IpNet> = [],
-        /// IDs of the routes to which this ban rule applies, including their versions and operations. A trailing `*` matches any
-        /// characters. Default: all requests.
+        /// IDs of the routes to which this ban rule applies, including their versions and
+        /// operations. A trailing `*` matches any characters. Default: all requests.
         routes: OneOrMany<SharedStr>,
         /// Whether bans are enforced. `shadow` lists and logs bans, but refuses no requests.
         mode: LimitMode = "enforce",

@@ -1,4 +1,5 @@
-//! The keys by which routes check and change bodies: `json`, `body`, `validate`, `openapi` and `operations`.
+//! The keys by which routes check and change bodies: `json`, `body`, `validate`, `openapi` and
+//! `operations`.
 
 mod cost;
 mod json_files;
@@ -32,18 +33,23 @@ use std::{path::PathBuf, sync::Arc};
 use toml::de::{DeTable, DeValue};
 
 section! {
-    /// Changes to a JSON body, applied in the order of these keys. Everything else is preserved byte for byte.
+    /// Changes to a JSON body, applied in the order of these keys. Everything else is preserved
+    /// byte for byte.
     JsonTable {
-        /// Path of the JSON value that replaces the whole body, such as `result.data`. The other paths in this table are relative to it.
+        /// Path of the JSON value that replaces the whole body, such as `result.data`. The other
+        /// paths in this table are relative to it.
         unwrap: JsonPath,
-        /// Paths of the JSON fields to keep, such as `items[].name`; all other fields are removed. `*` matches any field name.
+        /// Paths of the JSON fields to keep, such as `items[].name`; all other fields are removed.
+        /// `*` matches any field name.
         keep: OneOrMany<JsonPath>,
-        /// Paths of the JSON fields to remove, ignoring case. `**.password` matches that field at any depth.
+        /// Paths of the JSON fields to remove, ignoring case. `**.password` matches that field at
+        /// any depth.
         remove: OneOrMany<JsonPath> = [],
-        /// JSON fields to rename, by path, as in `{ "items[].qty" = "quantity" }`. A new name with a dot is a path from the root, to which
-        /// the field is moved.
+        /// JSON fields to rename, by path, as in `{ "items[].qty" = "quantity" }`. A new name with
+        /// a dot is a path from the root, to which the field is moved.
         rename: ByJsonPath<SharedStr> = {},
-        /// JSON fields to set, by path. Strings may contain the same placeholders as header values, and `"{null}"` sets null.
+        /// JSON fields to set, by path. Strings may contain the same placeholders as header values,
+        /// and `"{null}"` sets null.
         set: ByJsonPath<WrittenJson> = {},
         /// Path of a new JSON field in which the whole body is wrapped.
         wrap: JsonPath,
@@ -55,8 +61,8 @@ section! {
     TemplateTable {
         /// File with the Jinja template that generates the body.
         template: TemplateFile = required,
-        /// Content type of the template's output: JSON, XML or `application/x-www-form-urlencoded`. Inserted values are escaped for this
-        /// type.
+        /// Content type of the template's output: JSON, XML or `application/x-www-form-urlencoded`.
+        /// Inserted values are escaped for this type.
         content_type: HeaderValueText = "application/json",
     }
 }
@@ -64,14 +70,16 @@ section! {
 section! {
     /// Settings of one operation.
     OperationTable {
-        /// Name of the service that receives this operation's requests, instead of the route's service. Requires `operations_by`.
+        /// Name of the service that receives this operation's requests, instead of the route's
+        /// service. Requires `operations_by`.
         service: SharedStr,
-        /// Failover services for this operation. Overrides the route's `fallback`. An operation with its own `service` does not inherit the
-        /// route's fallbacks.
+        /// Failover services for this operation. Overrides the route's `fallback`. An operation
+        /// with its own `service` does not inherit the route's fallbacks.
         fallback: OneOrMany<FallbackChoice>,
         /// Limits that apply to this operation in addition to those of the route.
         limit: OneOrMany<SharedStr> = [],
-        /// Cost that a request for this operation counts against limits and in usage. Overrides the route's `cost`.
+        /// Cost that a request for this operation counts against limits and in usage. Overrides the
+        /// route's `cost`.
         cost: CostChoice,
         /// Authentication providers for this operation. Overrides the route's `auth`.
         auth: AuthChoice,
@@ -81,20 +89,22 @@ section! {
         roles: RequiredValuesChoice,
         /// Token claims that a caller needs for this operation. Overrides the route's `claims`.
         claims: SpannedMap<ClaimChoice>,
-        /// Conditions that requests for this operation must meet, in addition to those of the route.
+        /// Conditions that requests for this operation must meet, in addition to those of the
+        /// route.
         require: OneOrMany<ConditionText> = [],
         /// Networks that may call this operation. The route must allow them too.
         allow: SpannedList<IpNet>,
         /// Networks that may not call this operation, in addition to those that the route denies.
         deny: SpannedList<IpNet>,
-        /// Changes to this operation's requests, applied after those of the route. An operation from an OpenAPI document cannot change its
-        /// path.
+        /// Changes to this operation's requests, applied after those of the route. An operation
+        /// from an OpenAPI document cannot change its path.
         request: Box<RequestTable>,
         /// Changes to this operation's responses, applied after those of the route.
         response: Box<ResponseTable>,
         /// Maximum size of a request body for this operation. Overrides the route's `max_body`.
         max_body: SizeOrUnlimited,
-        /// JSON Schema file that this operation's request bodies must match. Overrides the route's `validate`.
+        /// JSON Schema file that this operation's request bodies must match. Overrides the route's
+        /// `validate`.
         validate: BodyValidation,
         /// Timeouts for this operation. Overrides the route's `deadlines`.
         deadlines: DeadlinesOverride,
@@ -104,11 +114,13 @@ section! {
         cache: CacheChoice,
         /// Cache tags that a write through this operation purges. Overrides the route's `purge`.
         purge: OneOrMany<SharedStr>,
-        /// Whether a POST for this operation only reads, and so purges nothing from the cache. Overrides the route's `read_only_post`.
+        /// Whether a POST for this operation only reads, and so purges nothing from the cache.
+        /// Overrides the route's `read_only_post`.
         read_only_post: bool,
         /// Whether this operation's responses are compressed. Overrides the route's `compress`.
         compress: bool,
-        /// Priority of this operation's requests under overload. Overrides the route's `importance`.
+        /// Priority of this operation's requests under overload. Overrides the route's
+        /// `importance`.
         importance: ImportanceChoice,
         /// Custom error bodies for this operation. Overrides the route's `errors`.
         errors: ErrorsChoice,
@@ -139,7 +151,8 @@ impl ConfigValue for JsonPath {
     }
 }
 
-/// A table whose keys are paths, in file order. TOML parses `a.b = 1` as nested tables, which are treated as the path `a.b`.
+/// A table whose keys are paths, in file order. TOML parses `a.b = 1` as nested tables, which are
+/// treated as the path `a.b`.
 #[derive(Clone, Debug)]
 pub(crate) struct ByJsonPath<T>(pub(crate) Vec<(Spanned<JsonPath>, Spanned<T>)>);
 

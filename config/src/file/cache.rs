@@ -17,19 +17,23 @@ use toml::de::DeValue;
 section! {
     /// Settings of the node's response cache, which routes with `cache` use.
     NodeCacheTable {
-        /// Maximum memory for cached responses, including those that are being fetched. Default: 256MiB, or a quarter of the node's memory
-        /// limit if that is less.
+        /// Maximum memory for cached responses, including those that are being fetched. Default:
+        /// 256MiB, or a quarter of the node's memory limit if that is less.
         memory: BoundedSize<MIB, { 1 << 40 }>,
-        /// Maximum size of a cached response body, capped at a sixteenth of `memory`. Larger responses are forwarded without being cached.
+        /// Maximum size of a cached response body, capped at a sixteenth of `memory`. Larger
+        /// responses are forwarded without being cached.
         body_max: BoundedSize<KIB, { 64 * MIB }> = "1MiB",
-        /// Where a cluster node looks for a response that is not in its own cache, before it asks the endpoint: `peers` (the other nodes in
-        /// its region), `redis` (the server in `[redis]`) or `none`.
+        /// Where a cluster node looks for a response that is not in its own cache, before it asks
+        /// the endpoint: `peers` (the other nodes in its region), `redis` (the server in `[redis]`)
+        /// or `none`.
         region: RegionTier = "peers",
-        /// Timeout for a cache lookup at a peer or in Redis, at most 1s. When it expires, the node fetches the response itself, and skips
-        /// such lookups until the peer or Redis has responded to a probe in time.
+        /// Timeout for a cache lookup at a peer or in Redis, at most 1s. When it expires, the node
+        /// fetches the response itself, and skips such lookups until the peer or Redis has
+        /// responded to a probe in time.
         wait: Duration = "100ms",
-        /// How long cached responses are still served while the node is cut off from another region, or from half of its own, where they may
-        /// have been purged. Default: until they expire.
+        /// How long cached responses are still served while the node is cut off from another
+        /// region, or from half of its own, where they may have been purged. Default: until they
+        /// expire.
         stale_ok: Duration,
     }
 }
@@ -37,26 +41,28 @@ section! {
 section! {
     /// How the responses of a route are cached.
     RouteCacheTable {
-        /// How long a cached response stays fresh if it has neither `max-age` nor `Expires`. It never overrides `no-store`, `no-cache` or
-        /// `private`.
+        /// How long a cached response stays fresh if it has neither `max-age` nor `Expires`. It
+        /// never overrides `no-store`, `no-cache` or `private`.
         ttl: Duration,
-        /// How long a cached response without `max-age` or `Expires` stays fresh, by status, as in `{ 302 = "10m", 410 = "1h" }`. Unless
-        /// they are listed here, 200, 203, 204, 300, 301, 308, 404, 405, 410, 414 and 501 use `ttl`.
+        /// How long a cached response without `max-age` or `Expires` stays fresh, by status, as in
+        /// `{ 302 = "10m", 410 = "1h" }`. Unless they are listed here, 200, 203, 204, 300, 301,
+        /// 308, 404, 405, 410, 414 and 501 use `ttl`.
         ttl_by_status: SpannedMap<DurationOrZero> = {},
-        /// Which callers share a cached response: `caller` (no sharing), `client`, `claim:NAME` or `all`. Default: `caller` on a route with
-        /// `auth`. Without `auth`, all callers share responses, but requests with a credential or a cookie only share those marked
-        /// `public`.
+        /// Which callers share a cached response: `caller` (no sharing), `client`, `claim:NAME` or
+        /// `all`. Default: `caller` on a route with `auth`. Without `auth`, all callers share
+        /// responses, but requests with a credential or a cookie only share those marked `public`.
         per: CacheSharing,
-        /// Request headers to add to the cache key, such as `x-tenant-id`. Use this if responses depend on a header that the endpoint does
-        /// not list in `Vary`.
+        /// Request headers to add to the cache key, such as `x-tenant-id`. Use this if responses
+        /// depend on a header that the endpoint does not list in `Vary`.
         vary: OneOrMany<SharedStr> = [],
-        /// Tags by which cached responses can be purged, as in `["product:{id}"]`. They may contain the same placeholders as `request.set`.
+        /// Tags by which cached responses can be purged, as in `["product:{id}"]`. They may contain
+        /// the same placeholders as `request.set`.
         tags: OneOrMany<SharedStr> = [],
-        /// How long an expired response is still served from the cache while a new one is fetched. The response's own
-        /// `stale-while-revalidate` directive takes precedence.
+        /// How long an expired response is still served from the cache while a new one is fetched.
+        /// The response's own `stale-while-revalidate` directive takes precedence.
         stale_while_revalidate: DurationOrZero = "0s",
-        /// How long an expired response is still served from the cache if the service fails or is overloaded. The response's own
-        /// `stale-if-error` directive takes precedence.
+        /// How long an expired response is still served from the cache if the service fails or is
+        /// overloaded. The response's own `stale-if-error` directive takes precedence.
         stale_if_error: DurationOrZero = "0s",
     }
 }

@@ -22,23 +22,29 @@ section! {
         name: ClusterName = required,
         /// Address and port for connections from other nodes.
         bind: SocketAddr = required,
-        /// Address at which other nodes reach this node, with or without a port. Default: the value of `bind`.
+        /// Address at which other nodes reach this node, with or without a port. Default: the value
+        /// of `bind`.
         advertise: AdvertisedAddress,
-        /// Seed addresses at which this node finds other nodes: `"host:port"`, `"dns:name:port"` (every address of the name) or
-        /// `"srv:_name._tcp.domain"`. One reachable node is enough. A node with a persistent `state_dir` remembers the others.
+        /// Seed addresses at which this node finds other nodes: `"host:port"`, `"dns:name:port"`
+        /// (every address of the name) or `"srv:_name._tcp.domain"`. One reachable node is enough.
+        /// A node with a persistent `state_dir` remembers the others.
         join: SpannedList<SeedAddressValue> = [],
-        /// How long the other nodes remember this node after it disappears without leaving the cluster, from one minute to one day. Shorten
-        /// it if killed nodes return under a new name, as pods do.
+        /// How long the other nodes remember this node after it disappears without leaving the
+        /// cluster, from one minute to one day. Shorten it if killed nodes return under a new name,
+        /// as pods do.
         forget_after: Duration = "24h",
         /// Join token from `shoal cluster token`, for a node without a certificate.
         token: Secret,
-        /// Secret of the CA of this node's region, created by `shoal kubernetes init`. A node with this secret signs its own certificate,
-        /// so it needs neither a join token nor a `state_dir`. It also works outside Kubernetes.
+        /// Secret of the CA of this node's region, created by `shoal kubernetes init`. A node with
+        /// this secret signs its own certificate, so it needs neither a join token nor a
+        /// `state_dir`. It also works outside Kubernetes.
         authority: Secret,
-        /// Your own certificates for connections between nodes, instead of those that the cluster issues.
+        /// Your own certificates for connections between nodes, instead of those that the cluster
+        /// issues.
         tls: ClusterTlsTable,
-        /// The secrets that all nodes share to hash limit keys and API keys and to sign join tokens. Create them with `shoal keyring new`.
-        /// Required with `tls`. Nodes that join with a token receive them with their certificate.
+        /// The secrets that all nodes share to hash limit keys and API keys and to sign join
+        /// tokens. Create them with `shoal keyring new`. Required with `tls`. Nodes that join with
+        /// a token receive them with their certificate.
         secrets: Secret,
     }
 }
@@ -46,8 +52,8 @@ section! {
 section! {
     /// A node certificate from an external CA. Changed files are reloaded without a restart.
     ClusterTlsTable {
-        /// PEM file with the node's certificate and its chain, in any order. The node's name must be the end of its SPIFFE ID or its first
-        /// DNS name.
+        /// PEM file with the node's certificate and its chain, in any order. The node's name must
+        /// be the end of its SPIFFE ID or its first DNS name.
         cert: InputFile = required,
         /// PEM file with the private key of the node's certificate.
         key: InputFile = required,

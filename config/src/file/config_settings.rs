@@ -16,16 +16,19 @@ const TRIAL_MAX: Duration = Duration::from_secs(60 * 60);
 section! {
     /// Where services, routes and limits come from.
     ConfigTable {
-        /// Where services, routes and limits come from. `file`: this file and its includes. `cluster`: the documents that `shoal apply`
-        /// stores in the cluster. `cluster` requires a `state_dir`, and this file then contains only the node's own sections and the
-        /// providers used by `[[admin.operators]]`.
+        /// Where services, routes and limits come from. `file`: this file and its includes.
+        /// `cluster`: the documents that `shoal apply` stores in the cluster. `cluster` requires a
+        /// `state_dir`, and this file then contains only the node's own sections and the providers
+        /// used by `[[admin.operators]]`.
         source: ConfigOrigin = "file",
-        /// Stages of the trial (canary rollout) of a changed document: which nodes serve the change before all others, and for how long (1s
-        /// to 1h), as in `["node 1m", "region 10m"]`. A stage that is too short sees too few requests to judge the change. `[]` turns
-        /// trials off.
+        /// Stages of the trial (canary rollout) of a changed document: which nodes serve the change
+        /// before all others, and for how long (1s to 1h), as in `["node 1m", "region 10m"]`. A
+        /// stage that is too short sees too few requests to judge the change. `[]` turns trials
+        /// off.
         trial: SpannedList<TrialStage> = ["node 10s"],
-        /// The files, environment variables, identities and addresses of this node that documents may use. Documents can never use
-        /// `state_dir`, this file and its includes, or the secrets in `[admin]` and `[cluster]`.
+        /// The files, environment variables, identities and addresses of this node that documents
+        /// may use. Documents can never use `state_dir`, this file and its includes, or the secrets
+        /// in `[admin]` and `[cluster]`.
         allow: SpannedList<AllowTable> = [],
     }
 }

@@ -14,58 +14,68 @@ use std::{path::PathBuf, sync::Arc};
 use strum::{EnumString, IntoStaticStr, VariantNames};
 
 section! {
-    /// Credentials that shoal adds to requests to endpoints. A header that the route sets takes precedence.
+    /// Credentials that shoal adds to requests to endpoints. A header that the route sets takes
+    /// precedence.
     CredentialsTable {
-        /// Type of the credentials. `oauth2`: a token obtained with a client ID and secret. `azure_managed_identity` and
-        /// `azure_workload_identity`: a Microsoft Entra ID token, obtained without a secret. `basic`: a user name and password. `bearer`: a
-        /// fixed token or API key. `header`: any header with a secret value. `exchange` (RFC 8693) and `entra_on_behalf_of`: a token
-        /// obtained [for the caller's token](oauth.md#exchange-the-callers-token); these also take the keys for `oauth2`.
+        /// Type of the credentials. `oauth2`: a token obtained with a client ID and secret.
+        /// `azure_managed_identity` and `azure_workload_identity`: a Microsoft Entra ID token,
+        /// obtained without a secret. `basic`: a user name and password. `bearer`: a fixed token or
+        /// API key. `header`: any header with a secret value. `exchange` (RFC 8693) and
+        /// `entra_on_behalf_of`: a token obtained [for the caller's
+        /// token](oauth.md#exchange-the-callers-token); these also take the keys for `oauth2`.
         r#type: CredentialsKind = required,
         /// For `oauth2`: URL of the token endpoint.
         token_url: HttpUrl,
-        /// Client or application ID; required for `oauth2` and `azure_workload_identity`. For `azure_managed_identity`, it selects one of
-        /// several identities.
+        /// Client or application ID; required for `oauth2` and `azure_workload_identity`. For
+        /// `azure_managed_identity`, it selects one of several identities.
         client_id: ExternalText,
         /// For `oauth2`: the client secret.
         client_secret: Secret,
-        /// For an exchange, instead of `client_secret`: PEM file with the certificate whose RSA key signs each token request.
+        /// For an exchange, instead of `client_secret`: PEM file with the certificate whose RSA key
+        /// signs each token request.
         client_certificate: InputFile,
         /// PEM file with the private key of `client_certificate`. Default: the certificate's file.
         client_key: InputFile,
-        /// For an exchange: the providers whose tokens are sent to `token_url`. Default: those with whose `issuer` it begins.
+        /// For an exchange: the providers whose tokens are sent to `token_url`. Default: those with
+        /// whose `issuer` it begins.
         from: OneOrMany<SharedStr>,
-        /// For `oauth2`: how the client secret is sent to the token endpoint. `header` uses HTTP basic authentication, and `body` a form
-        /// field. Default: `"header"`.
+        /// For `oauth2`: how the client secret is sent to the token endpoint. `header` uses HTTP
+        /// basic authentication, and `body` a form field. Default: `"header"`.
         secret_in: SecretPlace,
-        /// Scopes to request with the token. Optional for `oauth2`; required for `azure_workload_identity`, where the scope is the
-        /// application's ID followed by `/.default`.
+        /// Scopes to request with the token. Optional for `oauth2`; required for
+        /// `azure_workload_identity`, where the scope is the application's ID followed by
+        /// `/.default`.
         scopes: OneOrMany<SharedStr>,
-        /// For `oauth2`: the `audience` parameter, which names the service that the token is for. Only some token endpoints, such as
-        /// Auth0's, need it.
+        /// For `oauth2`: the `audience` parameter, which names the service that the token is for.
+        /// Only some token endpoints, such as Auth0's, need it.
         audience: SharedStr,
-        /// For `azure_managed_identity`: ID of the application that the token is for, such as `https://vault.azure.net`. For `oauth2`: the
-        /// `resource` parameter (RFC 8707), which some token endpoints, such as AD FS, require.
+        /// For `azure_managed_identity`: ID of the application that the token is for, such as
+        /// `https://vault.azure.net`. For `oauth2`: the `resource` parameter (RFC 8707), which some
+        /// token endpoints, such as AD FS, require.
         resource: SharedStr,
-        /// For `oauth2`: additional fields of the token request, such as `{ organization = "acme" }`. A value from the environment or a
-        /// file is treated as a secret. A `grant_type` field replaces the default `client_credentials`.
+        /// For `oauth2`: additional fields of the token request, such as
+        /// `{ organization = "acme" }`. A value from the environment or a file is treated as a
+        /// secret. A `grant_type` field replaces the default `client_credentials`.
         parameters: SpannedMap<ExternalText>,
-        /// For `azure_managed_identity`: URL of the metadata service. Default: `http://169.254.169.254/metadata/identity/oauth2/token`. In
-        /// App Service and Container Apps, write `{ env = "IDENTITY_ENDPOINT" }`.
+        /// For `azure_managed_identity`: URL of the metadata service. Default:
+        /// `http://169.254.169.254/metadata/identity/oauth2/token`. In App Service and Container
+        /// Apps, write `{ env = "IDENTITY_ENDPOINT" }`.
         endpoint: HttpUrl,
-        /// For `azure_managed_identity`: the secret that the metadata service requires in App Service and Container Apps. Write
-        /// `{ env = "IDENTITY_HEADER" }`.
+        /// For `azure_managed_identity`: the secret that the metadata service requires in App
+        /// Service and Container Apps. Write `{ env = "IDENTITY_HEADER" }`.
         identity_header: Secret,
         /// For `azure_workload_identity`: ID or domain of the tenant.
         tenant: ExternalText,
-        /// For `azure_workload_identity`: URL of Microsoft Entra ID. Default: the environment variable `AZURE_AUTHORITY_HOST`, or else
-        /// `https://login.microsoftonline.com`.
+        /// For `azure_workload_identity`: URL of Microsoft Entra ID. Default: the environment
+        /// variable `AZURE_AUTHORITY_HOST`, or else `https://login.microsoftonline.com`.
         authority: HttpUrl,
-        /// For `azure_workload_identity`: file with the federated token that is exchanged for an access token. Default: the environment
-        /// variable `AZURE_FEDERATED_TOKEN_FILE`, or else `/var/run/secrets/azure/tokens/azure-identity-token`. For an exchange, it takes
-        /// the place of `client_secret`, and has no default.
+        /// For `azure_workload_identity`: file with the federated token that is exchanged for an
+        /// access token. Default: the environment variable `AZURE_FEDERATED_TOKEN_FILE`, or else
+        /// `/var/run/secrets/azure/tokens/azure-identity-token`. For an exchange, it takes the
+        /// place of `client_secret`, and has no default.
         token_file: TokenFile,
-        /// For `oauth2` and `azure_workload_identity`: PEM file with the CA certificates used to verify the token endpoint. Default: the
-        /// system's CA certificates.
+        /// For `oauth2` and `azure_workload_identity`: PEM file with the CA certificates used to
+        /// verify the token endpoint. Default: the system's CA certificates.
         ca: PublicFile,
         /// For `basic`: the user name to send.
         user: ExternalText,
@@ -171,7 +181,8 @@ impl ConfigValue for HttpUrl {
     }
 }
 
-/// A file whose content changes while the node runs. It need not exist yet, and changing it does not change the configuration.
+/// A file whose content changes while the node runs. It need not exist yet, and changing it does
+/// not change the configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct TokenFile(pub(crate) PathBuf);
 

@@ -32,11 +32,13 @@ pub(crate) struct EndpointUrl {
 const FORM: &str = "an endpoint is written http://host:port, https://host:port, h2c://host:port, \
                     unix:/path or k8s://name.namespace:port";
 
-/// The maximum length of a Unix socket's path, in bytes. `sun_path` has 104 bytes on macOS and 108 on Linux, with a zero at the end.
+/// The maximum length of a Unix socket's path, in bytes. `sun_path` has 104 bytes on macOS and 108
+/// on Linux, with a zero at the end.
 const SOCKET_PATH_MAX: usize = 103;
 
 impl EndpointUrl {
-    /// Parses an endpoint URL such as `http://host:port`. On failure, returns the range of the string that is wrong, and what was expected.
+    /// Parses an endpoint URL such as `http://host:port`. On failure, returns the range of the
+    /// string that is wrong, and what was expected.
     fn parse(text: &str) -> Result<Self, (Range<usize>, &'static str)> {
         let (scheme, rest) = text.split_once("://").ok_or((0..text.len(), FORM))?;
         let (scheme, port) = match scheme {
@@ -262,7 +264,8 @@ pub(crate) enum HostChoice {
 }
 
 impl HostChoice {
-    /// Returns the keyword that is meant by another gateway's term, or by a spelling in different case.
+    /// Returns the keyword that is meant by another gateway's term, or by a spelling in different
+    /// case.
     fn meant_keyword(text: &str) -> Option<&'static str> {
         match text.to_ascii_lowercase().replace(['-', '_'], "").as_str() {
             "keep" | "preserve" | "preserved" | "preservehost" | "pass" | "passthrough"
@@ -321,7 +324,8 @@ pub(crate) fn is_authority(text: &str) -> bool {
     is_host(host) && port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0))
 }
 
-/// Returns whether a string is a host name, which may end with a dot, an IPv4 address, or an IPv6 address in brackets.
+/// Returns whether a string is a host name, which may end with a dot, an IPv4 address, or an IPv6
+/// address in brackets.
 pub(super) fn is_host(text: &str) -> bool {
     match text.strip_prefix('[') {
         Some(inner) => inner
@@ -331,7 +335,8 @@ pub(super) fn is_host(text: &str) -> bool {
     }
 }
 
-/// A name to look up in DNS. Unlike host names, it may contain underscores, as names of SRV records do.
+/// A name to look up in DNS. Unlike host names, it may contain underscores, as names of SRV records
+/// do.
 #[derive(Clone, Debug)]
 pub(crate) struct LookupName(pub(crate) Arc<str>);
 

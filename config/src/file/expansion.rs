@@ -6,7 +6,8 @@ use std::ops::Range;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Piece<'t> {
     Text(&'t str),
-    /// A reference to an environment variable, `${NAME}` or `${NAME:-default}`. `at` is its position in the string.
+    /// A reference to an environment variable, `${NAME}` or `${NAME:-default}`. `at` is its
+    /// position in the string.
     Variable {
         name: &'t str,
         default: Option<&'t str>,
@@ -16,8 +17,8 @@ pub(super) enum Piece<'t> {
 
 const FORM: &str = "write ${NAME} or ${NAME:-default}, and $$ for a dollar sign";
 
-/// Splits a string into literal text and `${NAME}` variables. A `$` that cannot begin a variable stays as it is, as at the end of a regular
-/// expression.
+/// Splits a string into literal text and `${NAME}` variables. A `$` that cannot begin a variable
+/// stays as it is, as at the end of a regular expression.
 pub(super) fn parse(text: &str) -> Result<Vec<Piece<'_>>, PatternError> {
     let wrong = |range: Range<usize>, message: &str| {
         PatternError::new(codes::BAD_TEXT, range, message, FORM)
@@ -69,7 +70,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Piece<'_>>, PatternError> {
     Ok(pieces)
 }
 
-/// Returns the position of the `}` that closes a `${…}` variable. Nested braces are skipped, because a default may contain a capture.
+/// Returns the position of the `}` that closes a `${…}` variable. Nested braces are skipped,
+/// because a default may contain a capture.
 fn closing_brace(text: &str) -> Option<usize> {
     let mut depth = 1;
     text.bytes().position(|byte| {

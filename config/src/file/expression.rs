@@ -103,12 +103,14 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
 section! {
     /// A value that is computed for each request.
     ExpressionTable {
-        /// A CEL [expression](rules.md#compute-header-and-query-values) that computes the value. If it fails or returns `null`, the header or parameter is removed.
+        /// A CEL [expression](rules.md#compute-header-and-query-values) that computes the value. If
+        /// it fails or returns `null`, the header or parameter is removed.
         expr: WrittenExpression<false> = required,
     }
 }
 
-/// A configuration value that is either written directly, as a `T`, or computed for each request by a CEL expression.
+/// A configuration value that is either written directly, as a `T`, or computed for each request by
+/// a CEL expression.
 #[derive(Clone, Debug)]
 pub(crate) enum OrExpression<T> {
     Written(T),

@@ -11,16 +11,18 @@ use super::{
 use crate::source_text::Spanned;
 
 section! {
-    /// A failover service, which receives a request if the previous service is down or returns one of `statuses`.
+    /// A failover service, which receives a request if the previous service is down or returns one
+    /// of `statuses`.
     FallbackTable {
         /// Name of the service to fail over to.
         service: SharedStr = required,
         /// Changes to the request for this fallback service, applied after those of the route.
         request: Box<RequestTable>,
-        /// Whether to fail over to this service also when the previous service has not responded within `first_byte`. Both services may
-        /// then execute the request.
+        /// Whether to fail over to this service also when the previous service has not responded
+        /// within `first_byte`. Both services may then execute the request.
         after_timeout: bool = false,
-        /// Response statuses of the previous service that lead to this one. Default: 429 and all from 500 to 599.
+        /// Response statuses of the previous service that lead to this one. Default: 429 and all
+        /// from 500 to 599.
         statuses: SpannedList<BoundedInt<400, 599>>,
     }
 }

@@ -1,7 +1,7 @@
 //! Key names of other gateways, and their equivalents in shoal.
 
-/// Hints for configuration keys that other gateways use. Each entry has the top-level table (`""` for the top level), the foreign key
-/// names, and shoal's equivalent.
+/// Hints for configuration keys that other gateways use. Each entry has the top-level table (`""`
+/// for the top level), the foreign key names, and shoal's equivalent.
 const EQUIVALENTS: &[(&str, &[&str], &str)] = &[
     (
         "",

@@ -13,10 +13,12 @@ use std::{sync::Arc, time::Duration};
 section! {
     /// How this node accesses Azure Key Vault.
     KeyVaultTable {
-        /// Identity with which the node gets tokens for `https://vault.azure.net`. Default: the workload identity or app identity named by
-        /// Azure's environment variables, or else the machine's managed identity.
+        /// Identity with which the node gets tokens for `https://vault.azure.net`. Default: the
+        /// workload identity or app identity named by Azure's environment variables, or else the
+        /// machine's managed identity.
         credentials: CredentialsTable,
-        /// PEM file with the CA certificates used to verify Key Vault. Default: the system's CA certificates.
+        /// PEM file with the CA certificates used to verify Key Vault. Default: the system's CA
+        /// certificates.
         ca: InputFile,
         /// How often each secret is fetched again from Key Vault, at least `"1s"`.
         refresh: Duration = "1m",
@@ -55,7 +57,8 @@ impl ConfigValue for VaultSecret {
     }
 }
 
-/// Secrets of one vault that documents may name: an address in lower case, in whose name `*` stands for any characters.
+/// Secrets of one vault that documents may name: an address in lower case, in whose name `*` stands
+/// for any characters.
 #[derive(Clone, Debug)]
 pub(crate) struct VaultPattern(pub(crate) Arc<str>);
 

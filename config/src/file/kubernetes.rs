@@ -15,29 +15,32 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 use toml::de::DeValue;
 
 section! {
-    /// Access to the Kubernetes API server, which provides the pods of `k8s://` endpoints and the [objects](gateway-api.md) that the node
-    /// serves. In a pod, `server`, `token` and `ca` need not be set.
+    /// Access to the Kubernetes API server, which provides the pods of `k8s://` endpoints and the
+    /// [objects](gateway-api.md) that the node serves. In a pod, `server`, `token` and `ca` need
+    /// not be set.
     KubernetesTable {
-        /// URL of the Kubernetes API server. Default: that of the Kubernetes cluster in which the node runs, from `KUBERNETES_SERVICE_HOST`
-        /// and `KUBERNETES_SERVICE_PORT`.
+        /// URL of the Kubernetes API server. Default: that of the Kubernetes cluster in which the
+        /// node runs, from `KUBERNETES_SERVICE_HOST` and `KUBERNETES_SERVICE_PORT`.
         server: ExternalText,
-        /// File with a Kubernetes service account token. It is read again for each API request, because tokens are rotated. Default: the
-        /// pod's token.
+        /// File with a Kubernetes service account token. It is read again for each API request,
+        /// because tokens are rotated. Default: the pod's token.
         token: AccountFile,
-        /// PEM file with the CA certificate of the Kubernetes API server. Default: the one mounted in the pod.
+        /// PEM file with the CA certificate of the Kubernetes API server. Default: the one mounted
+        /// in the pod.
         ca: AccountFile,
         /// Makes the node serve Gateway API objects: Gateways and their routes. Default: off.
         gateway: GatewayApiTable,
-        /// Makes the node an ingress controller that serves [Ingresses](from-ingress-nginx.md). Default: off.
+        /// Makes the node an ingress controller that serves [Ingresses](from-ingress-nginx.md).
+        /// Default: off.
         ingress: IngressTable,
-        /// Whether several namespaces may have routes for the same host. If `false`, a host belongs to the namespace of the oldest object
-        /// that names it.
+        /// Whether several namespaces may have routes for the same host. If `false`, a host belongs
+        /// to the namespace of the oldest object that names it.
         shared_hosts: bool = true,
-        /// Namespaces whose Secrets and ConfigMaps may be used by Kubernetes objects. If empty, all namespaces; the node then needs
-        /// permission to read them in all.
+        /// Namespaces whose Secrets and ConfigMaps may be used by Kubernetes objects. If empty, all
+        /// namespaces; the node then needs permission to read them in all.
         secret_namespaces: SpannedList<SharedStr> = [],
-        /// Maximum number of routes that the Kubernetes objects in one namespace may create. The newest objects beyond this limit are not
-        /// served.
+        /// Maximum number of routes that the Kubernetes objects in one namespace may create. The
+        /// newest objects beyond this limit are not served.
         namespace_routes: BoundedInt<1, 1_000_000> = 20000,
     }
 }
@@ -45,16 +48,16 @@ section! {
 section! {
     /// The Gateways that the node serves.
     GatewayApiTable {
-        /// Controller name suffix: the node serves the GatewayClasses whose `controllerName` is `shoal/` followed by this value. Each
-        /// installation needs its own.
+        /// Controller name suffix: the node serves the GatewayClasses whose `controllerName` is
+        /// `shoal/` followed by this value. Each installation needs its own.
         class: SharedStr = "shoal",
         /// Namespaces whose Gateways are served. If empty, all namespaces.
         namespaces: SpannedList<SharedStr> = [],
-        /// Addresses on which the pods listen for Gateways. The port is the first of the 1,000 ports that are assigned to Gateway
-        /// listeners.
+        /// Addresses on which the pods listen for Gateways. The port is the first of the 1,000
+        /// ports that are assigned to Gateway listeners.
         bind: OneOrMany<SocketAddr> = "0.0.0.0:20000",
-        /// Networks whose connections to Gateway listeners must start with a PROXY protocol header. Connections from other networks must
-        /// not send one.
+        /// Networks whose connections to Gateway listeners must start with a PROXY protocol header.
+        /// Connections from other networks must not send one.
         proxy_protocol: SpannedList<IpNet> = [],
         /// Size limits and timeouts for requests and connections on Gateway listeners.
         bounds: BoundsTable = {},
@@ -72,10 +75,11 @@ section! {
         selector: SpannedMap<SharedStr> = required,
         /// Type of each Gateway's Service: `LoadBalancer`, `NodePort` or `ClusterIP`.
         r#type: SharedStr = "LoadBalancer",
-        /// Annotations of each Gateway's Service. A Gateway can add its own in its `infrastructure` field.
+        /// Annotations of each Gateway's Service. A Gateway can add its own in its `infrastructure`
+        /// field.
         annotations: SpannedMap<SharedStr> = {},
-        /// Whether each Gateway's Service has `externalTrafficPolicy: Local`. Without it, `allow` and limits see the addresses of
-        /// Kubernetes nodes instead of those of callers.
+        /// Whether each Gateway's Service has `externalTrafficPolicy: Local`. Without it, `allow`
+        /// and limits see the addresses of Kubernetes nodes instead of those of callers.
         local: bool = true,
     }
 }
@@ -83,19 +87,22 @@ section! {
 section! {
     /// The Ingresses that the node serves.
     IngressTable {
-        /// Ingress class to serve, compared with an Ingress's `ingressClassName` or its `kubernetes.io/ingress.class` annotation.
+        /// Ingress class to serve, compared with an Ingress's `ingressClassName` or its
+        /// `kubernetes.io/ingress.class` annotation.
         class: SharedStr = "shoal",
         /// Whether Ingresses without a class are also served.
         without_class: bool = false,
-        /// Names of the listeners that serve Ingresses. `[defaults]` also applies to the routes of Ingresses.
+        /// Names of the listeners that serve Ingresses. `[defaults]` also applies to the routes of
+        /// Ingresses.
         listen: SpannedList<SharedStr> = required,
-        /// The Kubernetes Service in front of the Ingress listeners, as `name.namespace`. Its addresses are published in the status of each
-        /// Ingress.
+        /// The Kubernetes Service in front of the Ingress listeners, as `name.namespace`. Its
+        /// addresses are published in the status of each Ingress.
         service: SharedStr,
-        /// Whether shoal updates the status of Ingresses. Turn this off while another controller serves the same class and DNS should keep
-        /// pointing to that controller.
+        /// Whether shoal updates the status of Ingresses. Turn this off while another controller
+        /// serves the same class and DNS should keep pointing to that controller.
         status: bool = true,
-        /// Whether `backend-protocol: HTTPS` and `GRPCS` work without verifying the pods' certificates, as in ingress-nginx.
+        /// Whether `backend-protocol: HTTPS` and `GRPCS` work without verifying the pods'
+        /// certificates, as in ingress-nginx.
         unverified_tls: bool = false,
     }
 }

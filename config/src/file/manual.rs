@@ -1,6 +1,7 @@
 //! Generates `docs/configuration.md` from the tables in `file`.
 //!
-//! A table that several keys have in common, such as TLS settings, is listed once; the other keys refer to it.
+//! A table that several keys have in common, such as TLS settings, is listed once; the other keys
+//! refer to it.
 
 use super::{
     Root,
@@ -10,7 +11,8 @@ use super::{
 use crate::ByteSize;
 use std::{collections::BTreeMap, fmt::Write};
 
-/// Returns the configuration reference as Markdown, with the type, default and description of every key.
+/// Returns the configuration reference as Markdown, with the type, default and description of every
+/// key.
 pub fn manual() -> String {
     let ValueSchema::Table(root) = Root::schema() else {
         unreachable!("a file is a table")
@@ -85,7 +87,8 @@ fn section_rows(
     listed: &mut Vec<ListedTable>,
 ) -> Vec<ManualRow> {
     let mut rows = Vec::new();
-    // These keys repeat tables of their route. They come last, so that the rows are `cache.ttl` and not `operations.NAME.cache.ttl`.
+    // These keys repeat tables of their route. They come last, so that the rows are `cache.ttl` and
+    // not `operations.NAME.cache.ttl`.
     let (last, first): (Vec<_>, Vec<_>) = (table.keys)().into_iter().partition(|key| {
         ["fallback", "operations"].contains(&key.name) && key.schema.table().is_some()
     });
@@ -136,8 +139,8 @@ fn all_rows(table: &TableSchema, prefix: &str) -> Vec<ManualRow> {
     rows
 }
 
-/// Returns the table that a key holds, if its keys need rows of their own. References to files and environment variables are described in
-/// the introduction instead.
+/// Returns the table that a key holds, if its keys need rows of their own. References to files and
+/// environment variables are described in the introduction instead.
 fn nested_table(key: &KeySchema) -> Option<TableSchema> {
     key.schema.table().filter(|table| !is_reference(table))
 }

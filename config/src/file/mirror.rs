@@ -15,17 +15,20 @@ section! {
         service: SharedStr = required,
         /// Share of the route's requests that are mirrored.
         share: Ratio = "100%",
-        /// Methods whose requests are mirrored. The mirror service executes the requests, so add methods that write only if it has its own
-        /// data.
+        /// Methods whose requests are mirrored. The mirror service executes the requests, so add
+        /// methods that write only if it has its own data.
         methods: OneOrMany<SharedStr> = ["GET", "HEAD"],
-        /// Whether the mirror's responses are compared with those that callers receive. `shoal mirror` shows the result.
+        /// Whether the mirror's responses are compared with those that callers receive.
+        /// `shoal mirror` shows the result.
         compare: bool = false,
-        /// Paths of JSON fields to ignore when mirrored responses are compared, with the same syntax as `response.json.remove`.
+        /// Paths of JSON fields to ignore when mirrored responses are compared, with the same
+        /// syntax as `response.json.remove`.
         ignore: OneOrMany<JsonPath> = [],
     }
 }
 
-/// An entry of a route's `mirror`: the name of the service that gets copies of requests, or a table of settings.
+/// An entry of a route's `mirror`: the name of the service that gets copies of requests, or a table
+/// of settings.
 #[derive(Clone, Debug)]
 pub(crate) struct MirrorChoice(pub(crate) Box<MirrorTable>);
 

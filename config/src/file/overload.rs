@@ -13,10 +13,12 @@ use toml::de::DeValue;
 section! {
     /// Load shedding, which protects a service from more requests than it can handle in time.
     OverloadTable {
-        /// Whether load shedding is enforced. `shadow` only counts the requests that would be refused.
+        /// Whether load shedding is enforced. `shadow` only counts the requests that would be
+        /// refused.
         mode: LimitMode = "enforce",
-        /// Acceptable mean time to the response headers; below it, no request is shed. Default: twice the service's latency under light
-        /// load, which each node must learn first. Set it if all nodes may start during a traffic spike.
+        /// Acceptable mean time to the response headers; below it, no request is shed. Default:
+        /// twice the service's latency under light load, which each node must learn first. Set it
+        /// if all nodes may start during a traffic spike.
         latency: Duration,
     }
 }
@@ -24,14 +26,17 @@ section! {
 section! {
     /// Importance by the caller's plan.
     ImportanceTable {
-        /// Importance of requests from callers that have no plan, or whose plan is not listed in `plans`.
+        /// Importance of requests from callers that have no plan, or whose plan is not listed in
+        /// `plans`.
         default: Importance = "normal",
-        /// Importance of requests by the caller's plan, as in `{ gold = "critical", free = "low" }`.
+        /// Importance of requests by the caller's plan, as in
+        /// `{ gold = "critical", free = "low" }`.
         plans: SpannedMap<Importance> = {},
     }
 }
 
-/// The value of a service's `overload` key, which turns on load shedding: `true`, `false` (`None`), or a table of settings.
+/// The value of a service's `overload` key, which turns on load shedding: `true`, `false` (`None`),
+/// or a table of settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OverloadChoice(pub(crate) Option<OverloadPolicy>);
 
@@ -70,7 +75,8 @@ impl ConfigValue for OverloadChoice {
     }
 }
 
-/// The value of an `importance` key, the priority under overload: `background`, `low`, `normal` or `critical`, or a table by plan.
+/// The value of an `importance` key, the priority under overload: `background`, `low`, `normal` or
+/// `critical`, or a table by plan.
 #[derive(Clone, Debug)]
 pub(crate) struct ImportanceChoice(pub(crate) RouteImportance);
 

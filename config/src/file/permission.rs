@@ -1,7 +1,9 @@
-//! Checks every configuration key that refers to a resource of the node: a file, directory, variable, secret, identity or address.
+//! Checks every configuration key that refers to a resource of the node: a file, directory,
+//! variable, secret, identity or address.
 //!
-//! A resource that a document names is refused before it is read, unless the node allows it. Resources that the node's own file names are
-//! recorded, because they include its secrets. `tests/promises/allowed_keys.rs` fails for a key that bypasses this module.
+//! A resource that a document names is refused before it is read, unless the node allows it.
+//! Resources that the node's own file names are recorded, because they include its secrets.
+//! `tests/promises/allowed_keys.rs` fails for a key that bypasses this module.
 
 use super::ConfigReader;
 use crate::{
@@ -19,21 +21,25 @@ use std::{
 
 #[derive(Default)]
 pub(crate) struct Permissions {
-    /// The node resources that configuration documents may use, from `[[config.allow]]`. Empty until the node's own file has been checked.
+    /// The node resources that configuration documents may use, from `[[config.allow]]`. Empty
+    /// until the node's own file has been checked.
     pub(crate) allowances: Arc<Allowances>,
-    /// The resources, such as files and environment variables, that the node's own configuration file refers to.
+    /// The resources, such as files and environment variables, that the node's own configuration
+    /// file refers to.
     pub(crate) own: Vec<OwnResource>,
 }
 
 pub(crate) struct OwnResource {
-    /// The path of keys that names the resource, such as `admin`, `token`. Empty if only the check of a shared section finds it.
+    /// The path of keys that names the resource, such as `admin`, `token`. Empty if only the check
+    /// of a shared section finds it.
     pub(crate) keys: Vec<String>,
     pub(crate) resource: NodeResource,
 }
 
 impl ConfigReader<'_> {
-    /// Checks that the setting at `at` may use a resource of the node, such as a file or variable. Reports an error and returns `None` if
-    /// it is in a configuration document that lacks the permission.
+    /// Checks that the setting at `at` may use a resource of the node, such as a file or variable.
+    /// Reports an error and returns `None` if it is in a configuration document that lacks the
+    /// permission.
     fn permit(&mut self, resource: NodeResource, at: Span) -> Option<()> {
         let Some(document) = self.texts.document_of(at.file) else {
             let keys = self.current_keys().to_vec();
@@ -64,8 +70,8 @@ impl ConfigReader<'_> {
         None
     }
 
-    /// Resolves the path of a file or directory on the node, relative to the directory of the file that names it or, in a document, of the
-    /// node's own file.
+    /// Resolves the path of a file or directory on the node, relative to the directory of the file
+    /// that names it or, in a document, of the node's own file.
     pub(crate) fn node_path(&mut self, written: &str, at: Span) -> Option<PathBuf> {
         if self.carried.of_objects.contains_key(Path::new(written)) {
             return Some(written.into());
@@ -86,7 +92,8 @@ impl ConfigReader<'_> {
             .map(|()| path)
     }
 
-    /// Returns the value of a variable that a key names. The inner option is `None` if it is not set.
+    /// Returns the value of a variable that a key names. The inner option is `None` if it is not
+    /// set.
     pub(crate) fn variable(&mut self, name: &Arc<str>, at: Span) -> Option<Option<String>> {
         self.permit(NodeResource::Variable(Arc::clone(name)), at)
             .map(|()| self.implied_variable(name))
@@ -109,7 +116,8 @@ impl ConfigReader<'_> {
         self.permit(NodeResource::Address(Arc::clone(host), port), at)
     }
 
-    /// Checks that the document may name a URL that the node will send requests to. The caller of this function reports malformed URLs.
+    /// Checks that the document may name a URL that the node will send requests to. The caller of
+    /// this function reports malformed URLs.
     pub(crate) fn permit_url(&mut self, url: &str, at: Span) -> Option<()> {
         let Ok(url) = url.parse::<Uri>() else {
             return Some(());

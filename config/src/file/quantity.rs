@@ -46,7 +46,8 @@ impl<const MIN: i64, const MAX: i64> ConfigValue for BoundedInt<MIN, MAX> {
     }
 }
 
-/// The multiple of its fair share of the load that an endpoint may carry; 1.0 allows no more than that share.
+/// The multiple of its fair share of the load that an endpoint may carry; 1.0 allows no more than
+/// that share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LoadFactor(pub(crate) f64);
 
@@ -118,7 +119,8 @@ fn size_schema() -> ValueSchema {
     }
 }
 
-/// Reads a duration such as `"250ms"`. Zero is rejected, because a timeout of zero would fail every request.
+/// Reads a duration such as `"250ms"`. Zero is rejected, because a timeout of zero would fail every
+/// request.
 impl ConfigValue for Duration {
     fn schema() -> ValueSchema {
         duration_schema()

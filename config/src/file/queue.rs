@@ -17,22 +17,29 @@ use std::{sync::Arc, time::Duration};
 section! {
     /// Requests that are stored now and delivered later.
     QueueTable {
-        /// Where the queue stores messages. `disk`: in files in the `state_dir` of the node that accepts the request. `amqp`: in an AMQP
-        /// 1.0 broker, such as RabbitMQ 4. `servicebus`: in Azure Service Bus. `redis`: in a stream on the server in `[redis]`.
+        /// Where the queue stores messages. `disk`: in files in the `state_dir` of the node that
+        /// accepts the request. `amqp`: in an AMQP 1.0 broker, such as RabbitMQ 4. `servicebus`: in
+        /// Azure Service Bus. `redis`: in a stream on the server in `[redis]`.
         r#type: QueueKind = "disk",
-        /// The service to which the queue's messages are delivered, and the rate of delivery. Required for a disk queue. If unset, another
-        /// program must consume the messages from the broker.
+        /// The service to which the queue's messages are delivered, and the rate of delivery.
+        /// Required for a disk queue. If unset, another program must consume the messages from the
+        /// broker.
         deliver: DeliverTable,
-        /// How long a caller waits for the disk or the broker to confirm that its request is stored.
+        /// How long a caller waits for the disk or the broker to confirm that its request is
+        /// stored.
         wait: Duration = "5s",
-        /// For `disk`: maximum size of the queue's files on each node, including dead letters. When the queue is full, callers get 503.
+        /// For `disk`: maximum size of the queue's files on each node, including dead letters. When
+        /// the queue is full, callers get 503.
         size: BoundedSize<MIB, { 1 << 40 }> = "1GiB",
-        /// For `redis`: maximum number of messages, including dead letters. When the queue is full, callers get 503.
+        /// For `redis`: maximum number of messages, including dead letters. When the queue is full,
+        /// callers get 503.
         length: BoundedInt<1, 1_000_000_000> = 1000000,
-        /// For `amqp` and `servicebus`: URL of the queue on the broker, such as `amqps://rabbit.internal/queues/orders` or
+        /// For `amqp` and `servicebus`: URL of the queue on the broker, such as
+        /// `amqps://rabbit.internal/queues/orders` or
         /// `amqps://NAMESPACE.servicebus.windows.net/orders`.
         url: SharedStr,
-        /// For `amqp` and `servicebus`: CA certificates and client certificate for `amqps` connections.
+        /// For `amqp` and `servicebus`: CA certificates and client certificate for `amqps`
+        /// connections.
         tls: ServiceTlsTable,
         /// For `amqp`: user name at the broker. Default: anonymous login.
         user: ExternalText,
@@ -40,15 +47,17 @@ section! {
         password: Secret,
         /// For `amqp`: the RabbitMQ virtual host. Default: the broker's default virtual host.
         virtual_host: SharedStr,
-        /// For `servicebus`: the identity that authenticates, with tokens for `https://servicebus.azure.net`. Use it together with `url`.
+        /// For `servicebus`: the identity that authenticates, with tokens for
+        /// `https://servicebus.azure.net`. Use it together with `url`.
         credentials: CredentialsTable,
         /// For `servicebus`: the connection string, instead of `url` and `credentials`.
         connection_string: Secret,
-        /// For `servicebus`: name of the queue or topic, if the connection string has no `EntityPath`. Default: the `NAME` of this
-        /// `[queue.NAME]`.
+        /// For `servicebus`: name of the queue or topic, if the connection string has no
+        /// `EntityPath`. Default: the `NAME` of this `[queue.NAME]`.
         entity: SharedStr,
-        /// Secrets that sign the messages in a broker, so that other producers cannot impersonate a caller. The first secret signs, and all
-        /// are accepted. Default: one of the cluster's keys.
+        /// Secrets that sign the messages in a broker, so that other producers cannot impersonate a
+        /// caller. The first secret signs, and all are accepted. Default: one of the cluster's
+        /// keys.
         secret: OneOrMany<Secret> = [],
     }
 }
@@ -60,20 +69,23 @@ section! {
         service: SharedStr = required,
         /// Maximum number of concurrent deliveries in the whole cluster.
         at_once: BoundedInt<1, 1_000> = 10,
-        /// Maximum rate of delivery attempts in the whole cluster, such as `"100/s"`. Default: unlimited.
+        /// Maximum rate of delivery attempts in the whole cluster, such as `"100/s"`. Default:
+        /// unlimited.
         rate: Rate,
-        /// Number of failed delivery attempts after which a message becomes a dead letter. Attempts during an outage of the service do not
-        /// count.
+        /// Number of failed delivery attempts after which a message becomes a dead letter. Attempts
+        /// during an outage of the service do not count.
         attempts: BoundedInt<1, 100> = 10,
-        /// Response statuses after which a delivery is retried; other errors make the message a dead letter immediately. 429 and 503 count
-        /// as an outage unless they are listed. Default: 408, 409, 425 and all other 5xx.
+        /// Response statuses after which a delivery is retried; other errors make the message a
+        /// dead letter immediately. 429 and 503 count as an outage unless they are listed. Default:
+        /// 408, 409, 425 and all other 5xx.
         statuses: SpannedList<BoundedInt<400, 599>>,
-        /// Minimum delay between two delivery attempts of a message. The actual delay is random; its upper limit doubles with each attempt,
-        /// up to one hour.
+        /// Minimum delay between two delivery attempts of a message. The actual delay is random;
+        /// its upper limit doubles with each attempt, up to one hour.
         backoff: Duration = "10s",
         /// Age at which an undelivered message becomes a dead letter.
         expires: Duration = "7d",
-        /// Request path used to deliver messages that other programs have put into the broker without a path.
+        /// Request path used to deliver messages that other programs have put into the broker
+        /// without a path.
         path: SharedStr = "/",
     }
 }
@@ -83,15 +95,18 @@ section! {
     EnqueueTable {
         /// Name of the `[queue.NAME]` in which requests are stored.
         queue: SharedStr = required,
-        /// Key that groups messages for ordered delivery, such as `path:customer`. Each node delivers messages with the same value in
-        /// order, one at a time.
+        /// Key that groups messages for ordered delivery, such as `path:customer`. Each node
+        /// delivers messages with the same value in order, one at a time.
         group: KeyPart,
-        /// Deduplication key, such as `header:x-github-delivery`, or a JSON field such as `body:event.id`. A node stores requests with the
-        /// same value only once, even from anonymous callers. Default: the `Idempotency-Key` header of authenticated callers.
+        /// Deduplication key, such as `header:x-github-delivery`, or a JSON field such as
+        /// `body:event.id`. A node stores requests with the same value only once, even from
+        /// anonymous callers. Default: the `Idempotency-Key` header of authenticated callers.
         id: MessageIdSource,
-        /// Response status once the request is stored. Use `200`, which has no body, for senders that accept no other status.
+        /// Response status once the request is stored. Use `200`, which has no body, for senders
+        /// that accept no other status.
         status: BoundedInt<200, 202> = 202,
-        /// Additional request headers to store and deliver with the message, such as a webhook's signature.
+        /// Additional request headers to store and deliver with the message, such as a webhook's
+        /// signature.
         headers: OneOrMany<SharedStr> = [],
     }
 }
@@ -99,7 +114,8 @@ section! {
 #[derive(Clone, Debug)]
 pub(crate) enum MessageIdSource {
     Key(KeyPart),
-    /// The path of the JSON body field that holds a message's deduplication key, written after `body:`.
+    /// The path of the JSON body field that holds a message's deduplication key, written after
+    /// `body:`.
     Body(Arc<str>),
 }
 

@@ -1,4 +1,5 @@
-//! Reads TOML tables into structs. Every value keeps its location in the file, and reading continues after each problem.
+//! Reads TOML tables into structs. Every value keeps its location in the file, and reading
+//! continues after each problem.
 
 use super::{permission::Permissions, unfilled, value_schema::ValueSchema, variables};
 use crate::{
@@ -50,30 +51,34 @@ pub struct ConfigReader<'s> {
     pub texts: SourceTexts,
     pub problems: ProblemList,
     pub(crate) header_names: HeaderNameLog,
-    /// Files that the configuration refers to, even if they could not be read. One may be here several times.
+    /// Files that the configuration refers to, even if they could not be read. One may be here
+    /// several times.
     pub(crate) referenced_files: Vec<PathBuf>,
     /// Directories in which includes with `*` were searched.
     pub(crate) searched_directories: BTreeSet<PathBuf>,
     pub(crate) carried: CarriedFiles,
     pub(crate) permissions: Permissions,
     pub(crate) compiled: CompiledFiles,
-    /// Files and directories without secrets that files on disk name by a relative path. They are included when these files become a
-    /// document.
+    /// Files and directories without secrets that files on disk name by a relative path. They are
+    /// included when these files become a document.
     pub(crate) relative_public_paths: Vec<Spanned<PathBuf>>,
-    /// The source of files and variables for each unchanged configuration document, which returns the content that the document read
-    /// earlier.
+    /// The source of files and variables for each unchanged configuration document, which returns
+    /// the content that the document read earlier.
     pub(crate) kept: HashMap<Arc<str>, &'s dyn ConfigSource>,
     pub(crate) closing: Closing,
     pub(crate) node_values: Vec<NodeValueUse>,
     /// The names that were referred to and that nothing defines.
     pub(crate) unresolved: Vec<Arc<str>>,
-    /// Whether configuration documents are checked on their own, without any node's configuration file.
+    /// Whether configuration documents are checked on their own, without any node's configuration
+    /// file.
     pub(crate) is_for_any_node: bool,
     /// Whether only some of the documents are checked.
     pub(crate) has_only_some: bool,
-    /// Whether the settings of a Kubernetes object are being read. They may use some values that a file may not.
+    /// Whether the settings of a Kubernetes object are being read. They may use some values that a
+    /// file may not.
     pub(crate) is_for_object: bool,
-    /// Whether a TOML table header, or a whole file or document, could not be parsed. Definitions may then only seem to be missing.
+    /// Whether a TOML table header, or a whole file or document, could not be parsed. Definitions
+    /// may then only seem to be missing.
     pub(crate) lost_header: bool,
     /// Whether there is a `[cluster]`.
     pub(crate) has_cluster: bool,
@@ -206,7 +211,8 @@ impl<'s> ConfigReader<'s> {
         &self.path
     }
 
-    /// Returns the name of the table that is being read, for messages: `[service.hello]`, or the key of a nested table and its section.
+    /// Returns the name of the table that is being read, for messages: `[service.hello]`, or the
+    /// key of a nested table and its section.
     fn table_name(&self) -> String {
         let named = |len: usize| self.path.len() >= len;
         let (header, len) = match self.path.first().map(String::as_str) {
@@ -224,7 +230,8 @@ impl<'s> ConfigReader<'s> {
         }
     }
 
-    /// Returns the top-level table whose own keys are being read, such as `route`. Empty at the top level, and for nested tables.
+    /// Returns the top-level table whose own keys are being read, such as `route`. Empty at the top
+    /// level, and for nested tables.
     fn section(&self) -> &str {
         match &self.path[..] {
             [section] => section,
@@ -273,14 +280,14 @@ impl<'s> ConfigReader<'s> {
         value
     }
 
-    /// Returns the value of an environment variable whose name is built into shoal. For one that the configuration names, use
-    /// [`Self::variable`].
+    /// Returns the value of an environment variable whose name is built into shoal. For one that
+    /// the configuration names, use [`Self::variable`].
     pub(crate) fn implied_variable(&self, name: &str) -> Option<String> {
         self.source.env(name)
     }
 
-    /// Resolves `path` against the directory of a configuration file, without checking permissions. For a path that a key names, use
-    /// [`Self::node_path`] or [`Self::resolve_public`].
+    /// Resolves `path` against the directory of a configuration file, without checking permissions.
+    /// For a path that a key names, use [`Self::node_path`] or [`Self::resolve_public`].
     pub(crate) fn resolve_from(&self, file: u32, path: &str) -> PathBuf {
         let file = if self.texts.document_of(file).is_some() {
             0
@@ -294,7 +301,8 @@ impl<'s> ConfigReader<'s> {
             .join(path)
     }
 
-    /// Resolves the path of a public file or directory, written `at`. In a document, a relative one is among the files of the document.
+    /// Resolves the path of a public file or directory, written `at`. In a document, a relative one
+    /// is among the files of the document.
     pub(crate) fn resolve_public(&mut self, path: &str, at: Span) -> Option<PathBuf> {
         if Path::new(path).is_absolute() {
             return self.node_path(path, at);
@@ -364,7 +372,8 @@ impl<'s> ConfigReader<'s> {
         }
     }
 
-    /// Reads a file without secrets. A check that lacks the node's files reports nothing if the file is missing.
+    /// Reads a file without secrets. A check that lacks the node's files reports nothing if the
+    /// file is missing.
     pub(crate) fn read_if_available(&mut self, path: &Path, at: Span) -> Option<Vec<u8>> {
         let content = match self.has_external_values() || self.carried.covers(path) {
             true => self.read_file(path, at)?,
@@ -382,7 +391,8 @@ impl<'s> ConfigReader<'s> {
         Some(content)
     }
 
-    /// Records a schema or template that has been read. If the node's own file names it, it is saved together with that file.
+    /// Records a schema or template that has been read. If the node's own file names it, it is
+    /// saved together with that file.
     pub(crate) fn keep_text(&mut self, path: &Path, content: &[u8], at: Span) {
         if !self.carried.covers(path) {
             self.texts.mark_external(at);
@@ -411,13 +421,15 @@ impl<'s> ConfigReader<'s> {
         str::from_utf8(content).map_err(report).ok()
     }
 
-    /// Checks that a file can be read, without using its content, and records it as one whose changes can change the configuration.
+    /// Checks that a file can be read, without using its content, and records it as one whose
+    /// changes can change the configuration.
     pub(crate) fn check_readable(&mut self, path: &Path, at: Span) -> Option<()> {
         self.refer_to(path);
         self.check_readable_now(path, at)
     }
 
-    /// Reports a file that cannot be read, for files that the node rereads by itself and whose changes need no reload.
+    /// Reports a file that cannot be read, for files that the node rereads by itself and whose
+    /// changes need no reload.
     pub(crate) fn check_readable_now(&mut self, path: &Path, at: Span) -> Option<()> {
         match self.why_unreadable(path) {
             None => Some(()),
@@ -480,13 +492,15 @@ pub(crate) trait Section {
 #[derive(Clone, Debug)]
 pub(crate) struct TableMeta {
     pub(crate) at: Span,
-    /// Header names that were parsed while the table was read. Most are parsed later, when it is checked.
+    /// Header names that were parsed while the table was read. Most are parsed later, when it is
+    /// checked.
     pub(crate) header_names: NamedHeaders,
     /// Keys with errors.
     bad: Vec<&'static str>,
     /// Keys that are missing and have their default.
     absent: Vec<&'static str>,
-    /// Whether a key is unknown. It may be a misspelt one, so other keys may only seem to be missing.
+    /// Whether a key is unknown. It may be a misspelt one, so other keys may only seem to be
+    /// missing.
     unknown: bool,
 }
 
@@ -501,7 +515,8 @@ impl TableMeta {
         self.absent.retain(|absent| *absent != key);
     }
 
-    /// Returns whether the values of these keys were read without errors, so that they can be checked further.
+    /// Returns whether the values of these keys were read without errors, so that they can be
+    /// checked further.
     pub(crate) fn has_valid(&self, keys: &[&str]) -> bool {
         !self.unknown && !self.bad.iter().any(|bad| keys.contains(bad))
     }
@@ -559,7 +574,8 @@ impl<'v> TableReader<'v> {
         found
     }
 
-    /// The part of `optional` that hundreds of types share, compiled once. `read` returns whether it has found a value.
+    /// The part of `optional` that hundreds of types share, compiled once. `read` returns whether
+    /// it has found a value.
     #[inline(never)]
     fn read_key(
         &mut self,
@@ -634,7 +650,8 @@ impl<'v> TableReader<'v> {
         value
     }
 
-    /// Reads the value of `key`, or returns `default` if the key is absent. An invalid value is reported, and also gives the default.
+    /// Reads the value of `key`, or returns `default` if the key is absent. An invalid value is
+    /// reported, and also gives the default.
     #[inline(never)]
     pub(crate) fn with_default<T: ConfigValue>(
         &mut self,
@@ -719,13 +736,16 @@ impl PatternError {
     }
 }
 
-/// Tracks, while a configuration is read, which documents are closed (cannot be served) and which routes answer 503 as a result.
+/// Tracks, while a configuration is read, which documents are closed (cannot be served) and which
+/// routes answer 503 as a result.
 #[derive(Default)]
 pub(crate) struct Closing {
     pub(crate) documents: BTreeSet<Arc<str>>,
-    /// Whether the configuration document `main` cannot be served, so that its `[redis]` cannot be used.
+    /// Whether the configuration document `main` cannot be served, so that its `[redis]` cannot be
+    /// used.
     pub(crate) lacks_redis: bool,
-    /// The name of a closed (unservable) configuration document on which the route being built depends.
+    /// The name of a closed (unservable) configuration document on which the route being built
+    /// depends.
     pub(crate) needed: Option<Arc<str>>,
     pub(crate) routes: HashSet<RouteId>,
     /// The documents with a route that may be protected and whose match cannot be read.

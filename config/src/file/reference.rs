@@ -27,7 +27,8 @@ section! {
         default: SharedStr,
         /// Path of a file that contains the value. A trailing line break is removed.
         file: SharedStr,
-        /// A string in which each `${NAME}` and `${NAME:-default}` is replaced by the value of that environment variable.
+        /// A string in which each `${NAME}` and `${NAME:-default}` is replaced by the value of that
+        /// environment variable.
         expand: SharedStr,
         /// URL of the secret in Azure Key Vault that contains the value.
         key_vault: VaultSecret,
@@ -35,7 +36,8 @@ section! {
 }
 
 impl Reference {
-    /// Returns the value that the reference points to. A secret is refused where all viewers could read its default.
+    /// Returns the value that the reference points to. A secret is refused where all viewers could
+    /// read its default.
     fn resolve(self, at: Span, is_secret: bool, r: &mut ConfigReader<'_>) -> Option<String> {
         let (expanded, default_at) =
             match (self.env, self.expand, self.file, self.key_vault) {
@@ -183,7 +185,8 @@ impl ConfigValue for ExternalText {
     }
 }
 
-/// Secrets must come from the environment, a file or Key Vault, so that the configuration can be shared.
+/// Secrets must come from the environment, a file or Key Vault, so that the configuration can be
+/// shared.
 impl ConfigValue for Secret {
     fn schema() -> ValueSchema {
         Reference::schema()
@@ -240,7 +243,8 @@ impl ConfigValue for InputFile {
     }
 }
 
-/// A file without secrets that the node will read, such as CA certificates. It can be stored as part of a document.
+/// A file without secrets that the node will read, such as CA certificates. It can be stored as
+/// part of a document.
 #[derive(Clone, Debug)]
 pub(crate) struct PublicFile(pub(crate) PathBuf);
 
@@ -254,7 +258,8 @@ impl ConfigValue for PublicFile {
     }
 }
 
-/// Reads `"path"`, `{ file = "path" }` or `{ key_vault = "address" }`, and reports a file that cannot be read.
+/// Reads `"path"`, `{ file = "path" }` or `{ key_vault = "address" }`, and reports a file that
+/// cannot be read.
 fn readable_path<'s>(
     node: TomlNode<'_>,
     r: &mut ConfigReader<'s>,

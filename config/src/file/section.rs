@@ -1,9 +1,11 @@
-//! Generates a configuration table's struct, reader, JSON Schema and rows in the manual from a single definition. The doc comments become
-//! the descriptions.
+//! Generates a configuration table's struct, reader, JSON Schema and rows in the manual from a
+//! single definition. The doc comments become the descriptions.
 //!
-//! A key is written `key: Type = default`, with the default as TOML; `key: Type = required`; or `key: Type`, which is optional.
+//! A key is written `key: Type = default`, with the default as TOML; `key: Type = required`; or
+//! `key: Type`, which is optional.
 //!
-//! A key that no code reads causes a compile error, so that no key can be accepted in files without having an effect.
+//! A key that no code reads causes a compile error, so that no key can be accepted in files without
+//! having an effect.
 
 macro_rules! section {
     ($(#[doc = $doc:literal])* $name:ident { $($(#[doc = $key_doc:literal])* $key:ident: $type:ty $(= $default:tt)?,)* }) => {

@@ -21,7 +21,8 @@ use toml::de::DeValue;
 #[derive(Clone, Debug)]
 pub(crate) struct FullMatchRegex(pub(crate) regex::Regex);
 
-/// Restricts classes such as `\w` to ASCII, as in nginx and Envoy. With all Unicode letters, `\w` takes 50 KiB for each repetition.
+/// Restricts classes such as `\w` to ASCII, as in nginx and Envoy. With all Unicode letters, `\w`
+/// takes 50 KiB for each repetition.
 fn with_ascii_classes(text: &str) -> String {
     let classes = [
         (r"\w", "[[:word:]]"),
@@ -49,7 +50,8 @@ impl ConfigValue for FullMatchRegex {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        // Compiled without the anchors first: `a)(b` is invalid, but would be valid between `(?:` and `)`.
+        // Compiled without the anchors first: `a)(b` is invalid, but would be valid between `(?:`
+        // and `)`.
         let compile = |text: &str| {
             regex::Regex::new(text).and_then(|_| {
                 regex::RegexBuilder::new(&format!("^(?:{text})$"))
@@ -237,7 +239,8 @@ fn capture_uses(
         .collect()
 }
 
-/// Warns of the variables of other gateways in a path, such as `$1`. Unknown names in braces are errors there.
+/// Warns of the variables of other gateways in a path, such as `$1`. Unknown names in braces are
+/// errors there.
 fn warn_of_lookalikes(text: &str, at: Span, r: &mut ConfigReader<'_>) {
     for range in pattern::lookalikes(text, |_| true) {
         let message = format!("`{}` is not replaced", &text[range.clone()]);

@@ -1,7 +1,7 @@
 //! Warns of placeholders in text that is used as it is written.
 //!
-//! The reader checks every key that is not in [`OWN_SYNTAX`], so a new key needs no call. Bodies are full of braces, so only names that
-//! shoal or another gateway fills in elsewhere are reported.
+//! The reader checks every key that is not in [`OWN_SYNTAX`], so a new key needs no call. Bodies
+//! are full of braces, so only names that shoal or another gateway fills in elsewhere are reported.
 
 use super::{ConfigReader, value_schema::ValueSchema};
 use crate::{
@@ -9,7 +9,8 @@ use crate::{
 };
 use toml::de::DeValue;
 
-/// Keys that fill placeholders and report the others themselves, or in which braces mean something else.
+/// Keys that fill placeholders and report the others themselves, or in which braces mean something
+/// else.
 #[rustfmt::skip]
 const OWN_SYNTAX: [&str; 22] = [
     "add", "any", "body", "claims", "expand", "expr", "fields", "format", "is", "log_format",
@@ -20,7 +21,8 @@ const OWN_SYNTAX: [&str; 22] = [
 pub(crate) struct SentText<'t> {
     pub(crate) text: &'t str,
     pub(crate) at: Span,
-    /// Whether the text is the content of a file. Scripts and OpenAPI documents have placeholders of their own, such as `{host}`.
+    /// Whether the text is the content of a file. Scripts and OpenAPI documents have placeholders
+    /// of their own, such as `{host}`.
     pub(crate) is_file: bool,
     /// The match whose captures the writer may expect to be filled in.
     pub(crate) path: Option<&'t PathPattern>,

@@ -54,8 +54,8 @@ impl ConfigValue for bool {
     }
 }
 
-/// Reads an enum from keywords: those that it derives with `strum`, or those that are listed, in the order in which messages show them.
-/// Keywords under `later` are reported as not available yet.
+/// Reads an enum from keywords: those that it derives with `strum`, or those that are listed, in
+/// the order in which messages show them. Keywords under `later` are reported as not available yet.
 macro_rules! words {
     ($name:ident) => {
         impl ConfigValue for $name {
@@ -478,7 +478,8 @@ impl ConfigValue for KeyPart {
     }
 }
 
-/// A list whose entries keep their locations. An invalid entry does not prevent the others from being read.
+/// A list whose entries keep their locations. An invalid entry does not prevent the others from
+/// being read.
 pub(crate) type SpannedList<T> = Vec<Spanned<T>>;
 
 impl<T: ConfigValue> ConfigValue for SpannedList<T> {

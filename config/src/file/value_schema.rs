@@ -2,7 +2,8 @@
 
 use crate::ByteSize;
 
-/// The type of a configuration value, from which the JSON schema, the reference and error messages are generated.
+/// The type of a configuration value, from which the JSON schema, the reference and error messages
+/// are generated.
 #[derive(Clone)]
 pub enum ValueSchema {
     Text(TextSchema),
@@ -91,7 +92,8 @@ impl ValueSchema {
         }
     }
 
-    /// Returns the table in this schema: itself, the entries of a list or map, or one of the choices.
+    /// Returns the table in this schema: itself, the entries of a list or map, or one of the
+    /// choices.
     pub(crate) fn table(&self) -> Option<TableSchema> {
         match self {
             Self::Table(table) => Some(*table),

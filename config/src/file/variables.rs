@@ -1,8 +1,9 @@
-//! Lets any key with a scalar value or a list of scalars take its value from environment variables: `{ env = "NAME" }`, or
-//! `{ expand = "…${NAME}…" }`.
+//! Lets any key with a scalar value or a list of scalars take its value from environment variables:
+//! `{ env = "NAME" }`, or `{ expand = "…${NAME}…" }`.
 //!
-//! The variable's value is treated as if it were written in the file. This does not apply to keys that accept a table with arbitrary names
-//! or a value of any type, or that resolve references themselves. So `headers = { env = "test" }` means a header named `env`.
+//! The variable's value is treated as if it were written in the file. This does not apply to keys
+//! that accept a table with arbitrary names or a value of any type, or that resolve references
+//! themselves. So `headers = { env = "test" }` means a header named `env`.
 
 use super::{
     expansion::{self, Piece},
@@ -25,12 +26,14 @@ section! {
         env: SharedStr,
         /// Value to use if the environment variable is unset or empty.
         default: WrittenDefault,
-        /// A string in which each `${NAME}` and `${NAME:-default}` is replaced by the value of that environment variable.
+        /// A string in which each `${NAME}` and `${NAME:-default}` is replaced by the value of that
+        /// environment variable.
         expand: SharedStr,
     }
 }
 
-/// A default, which may be written as the key's own values are: as a string, a number, or true or false.
+/// A default, which may be written as the key's own values are: as a string, a number, or true or
+/// false.
 #[derive(Clone, Debug)]
 pub(crate) struct WrittenDefault(Arc<str>);
 
@@ -93,7 +96,8 @@ impl Expanded {
             .map(|()| expanded)
     }
 
-    /// Rejects empty variables. An empty host or network list would open a route to all callers, so only a written default may be empty.
+    /// Rejects empty variables. An empty host or network list would open a route to all callers, so
+    /// only a written default may be empty.
     pub(super) fn without_empty_variables(self, r: &mut ConfigReader<'_>) -> Option<Self> {
         for name in &self.empty {
             let problem = r.problems.error(
@@ -166,8 +170,8 @@ impl Expanded {
         Some(())
     }
 
-    /// Returns the string with a placeholder for each unknown variable: a number after a colon, a path directly after another variable, and
-    /// otherwise a name.
+    /// Returns the string with a placeholder for each unknown variable: a number after a colon, a
+    /// path directly after another variable, and otherwise a name.
     pub(super) fn text(&self) -> String {
         let is_after_unknown = |before: &str| {
             self.names
@@ -200,8 +204,8 @@ impl Expanded {
             })
     }
 
-    /// Returns substitutes for a string with unknown variables, the most likely first. They differ between variables where possible, so
-    /// that two keys do not appear to have the same value.
+    /// Returns substitutes for a string with unknown variables, the most likely first. They differ
+    /// between variables where possible, so that two keys do not appear to have the same value.
     fn stand_ins(&self, keys: &[String], schema: &ValueSchema) -> Vec<String> {
         let name = self.text();
         let number = self.joined(|name, _| number_placeholder(name));
@@ -243,8 +247,8 @@ impl Expanded {
     }
 }
 
-/// Returns a replacement for a value that is not available: valid as a name, long enough for a secret, and different for each variable and
-/// file.
+/// Returns a replacement for a value that is not available: valid as a name, long enough for a
+/// secret, and different for each variable and file.
 pub(super) fn placeholder(name: &str) -> String {
     let plain: String = name
         .to_ascii_lowercase()
@@ -323,7 +327,8 @@ pub(super) fn read<T: ConfigValue>(node: TomlNode<'_>, r: &mut ConfigReader<'_>)
 
 type ReadValue<'a> = &'a mut dyn FnMut(TomlNode<'_>, &mut ConfigReader<'_>);
 
-/// Returns `None` without an error if the text is empty: the key or the entry then counts as not written.
+/// Returns `None` without an error if the text is empty: the key or the entry then counts as not
+/// written.
 fn read_from_environment(
     node: TomlNode<'_>,
     schema: &ValueSchema,
@@ -399,8 +404,8 @@ pub(super) fn report_mixed<T>(at: Span, r: &mut ConfigReader<'_>) -> Option<T> {
     None
 }
 
-/// Parses an environment variable's text as the first type in `schema` that it fits. The entries of a list are separated by commas, or else
-/// by spaces.
+/// Parses an environment variable's text as the first type in `schema` that it fits. The entries of
+/// a list are separated by commas, or else by spaces.
 fn toml_value<'t>(text: &'t str, schema: &ValueSchema) -> DeValue<'t> {
     let forms = forms(schema);
     let is_list = |form: &ValueSchema| matches!(form, ValueSchema::List(_));
@@ -426,7 +431,8 @@ fn toml_value<'t>(text: &'t str, schema: &ValueSchema) -> DeValue<'t> {
         ValueSchema::Size { .. } if text.bytes().all(|b| b.is_ascii_digit()) => {
             Some(DeValue::String(format!("{text}B").into()))
         }
-        // A value that may be one or a list is one if it has a space without a comma before it, as in `10/s per client,route`.
+        // A value that may be one or a list is one if it has a space without a comma before it, as
+        // in `10/s per client,route`.
         ValueSchema::List(of)
             if forms
                 .iter()

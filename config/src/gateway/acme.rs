@@ -15,7 +15,8 @@ pub struct AcmeConfig {
     /// PEM file with the trusted CAs; `None` means those of the system.
     pub ca: Option<PathBuf>,
     pub external_account: Option<ExternalAccount>,
-    /// The host names that all listeners order by ACME, sorted and distinct. Each gets a certificate of its own.
+    /// The host names that all listeners order by ACME, sorted and distinct. Each gets a
+    /// certificate of its own.
     pub names: Arc<[Arc<str>]>,
 }
 

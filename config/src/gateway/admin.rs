@@ -17,7 +17,8 @@ pub struct AdminConfig {
     pub operators: Vec<OperatorRule>,
     /// Whether `/metrics` needs no token.
     pub metrics_open: bool,
-    /// The TLS settings of the admin API. Required if other machines can reach it, unless the file has `tls = "none"`.
+    /// The TLS settings of the admin API. Required if other machines can reach it, unless the file
+    /// has `tls = "none"`.
     pub tls: Option<ListenerTls>,
 }
 
@@ -27,7 +28,8 @@ pub struct AdminToken {
     pub name: Arc<str>,
     pub token: Secret,
     pub roles: Vec<AdminRole>,
-    /// Name patterns of the configuration documents that this token may change with the role `config-admin`. `None` means all documents.
+    /// Name patterns of the configuration documents that this token may change with the role
+    /// `config-admin`. `None` means all documents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub documents: Option<Vec<Arc<str>>>,
 }
@@ -40,8 +42,8 @@ pub struct OperatorRule {
     /// The values that the operator's token must have, by claim name.
     pub claims: BTreeMap<Arc<str>, RequiredValues>,
     pub roles: Vec<AdminRole>,
-    /// Name patterns of the configuration documents that these operators may change with the role `config-admin`. `None` means all
-    /// documents.
+    /// Name patterns of the configuration documents that these operators may change with the role
+    /// `config-admin`. `None` means all documents.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub documents: Option<Vec<Arc<str>>>,
 }
@@ -70,7 +72,8 @@ pub enum AdminRole {
     Viewer,
     /// The admin role that manages clients and API keys.
     ClientAdmin,
-    /// The admin role that may change the configuration documents stored in the cluster, and has the rights of `Viewer`.
+    /// The admin role that may change the configuration documents stored in the cluster, and has
+    /// the rights of `Viewer`.
     ConfigAdmin,
     /// The admin role that may control nodes, and has the rights of `Viewer`.
     Operator,
@@ -105,7 +108,8 @@ impl fmt::Display for AdminRole {
     }
 }
 
-/// The maximum number of name patterns in the `documents` list that restricts an admin token or operator to some configuration documents.
+/// The maximum number of name patterns in the `documents` list that restricts an admin token or
+/// operator to some configuration documents.
 const PATTERNS_MAX: usize = 32;
 
 /// The maximum length of a document pattern, in bytes.
@@ -123,8 +127,8 @@ pub(crate) fn check_document_pattern(pattern: &str) -> Result<(), String> {
     ))
 }
 
-/// Checks that an operator with these roles can be restricted to the configuration documents that match the patterns in `documents`. The
-/// error says how to correct the settings.
+/// Checks that an operator with these roles can be restricted to the configuration documents that
+/// match the patterns in `documents`. The error says how to correct the settings.
 pub fn check_confinement(roles: &[AdminRole], documents: &[Arc<str>]) -> Result<(), String> {
     if roles.contains(&AdminRole::Admin) {
         return Err(

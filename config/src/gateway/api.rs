@@ -10,7 +10,8 @@ use std::{sync::Arc, time::SystemTime};
 #[derive(Clone, Debug, Serialize)]
 pub struct ApiConfig {
     pub name: Arc<str>,
-    /// The places in a request, such as its path or a header, that may name the API version. The first that names one wins.
+    /// The places in a request, such as its path or a header, that may name the API version. The
+    /// first that names one wins.
     #[serde(rename = "from")]
     pub sources: Vec<VersionSource>,
     /// Index of the version for callers that name none.
@@ -75,7 +76,8 @@ impl Serialize for VersionSource {
 #[derive(Clone, Debug)]
 pub struct RouteVersions {
     pub api: Arc<ApiConfig>,
-    /// The places in a request, such as its path or a header, that may name the API version on this route.
+    /// The places in a request, such as its path or a header, that may name the API version on this
+    /// route.
     pub sources: Vec<VersionSource>,
     /// One variant of the route for each API version, in the order of `api.versions`.
     pub routes: Vec<Arc<Route>>,
@@ -94,7 +96,8 @@ impl HeaderEdits {
 }
 
 impl RequestRewrite {
-    /// Returns these changes without the parameters that `later` does not keep. `later` is for another service.
+    /// Returns these changes without the parameters that `later` does not keep. `later` is for
+    /// another service.
     pub(crate) fn kept_by(&self, later: &Self) -> Self {
         let mut kept = self.clone();
         kept.query_set
@@ -106,8 +109,9 @@ impl RequestRewrite {
         kept
     }
 
-    /// Returns these request changes followed by `later`, whose path rewrite replaces this one's. A header or parameter that `later`
-    /// removes or sets is not set first, because its value may be the secret for another service.
+    /// Returns these request changes followed by `later`, whose path rewrite replaces this one's. A
+    /// header or parameter that `later` removes or sets is not set first, because its value may be
+    /// the secret for another service.
     pub(crate) fn then(&self, later: Self) -> Self {
         let (mut headers, mut query_set, mut query_templates) = (
             self.headers.clone(),

@@ -13,7 +13,8 @@ use strum::{EnumString, VariantArray};
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct AuthProvider {
     pub name: ProviderName,
-    /// Request header that contains the credential. It is `authorization` for an external service and for certificates, which read none.
+    /// Request header that contains the credential. It is `authorization` for an external service
+    /// and for certificates, which read none.
     #[serde(serialize_with = "super::header_name")]
     pub header: HeaderName,
     /// Query parameter that may contain the API key or token instead.
@@ -22,23 +23,25 @@ pub struct AuthProvider {
     /// Cookie that may contain the API key or token instead, or that has the session of a login.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cookie: Option<Arc<str>>,
-    /// The default plan, for callers whose credential and client have none. A plan is a name by which limits select the callers that they
-    /// apply to.
+    /// The default plan, for callers whose credential and client have none. A plan is a name by
+    /// which limits select the callers that they apply to.
     pub plan: Option<Arc<str>>,
     pub mode: LimitMode,
-    /// How long API keys are still accepted while a whole region, which may have revoked them, is unreachable. For a browser login, how
-    /// long a session stays valid while its expired token cannot be refreshed. `None` means forever.
+    /// How long API keys are still accepted while a whole region, which may have revoked them, is
+    /// unreachable. For a browser login, how long a session stays valid while its expired token
+    /// cannot be refreshed. `None` means forever.
     #[serde(serialize_with = "super::serialize_duration_or_forever")]
     pub stale_ok: Option<Duration>,
-    /// Whether endpoints receive the API key. Serialized only if true, because nodes compare a hash of the settings and older nodes lack
-    /// this field.
+    /// Whether endpoints receive the API key. Serialized only if true, because nodes compare a hash
+    /// of the settings and older nodes lack this field.
     #[serde(rename = "forward", skip_serializing_if = "std::ops::Not::not")]
     pub forwards_key: bool,
-    /// How the names of its callers relate to the cluster's clients. With `None`, equal names share limits and usage, but no record.
+    /// How the names of its callers relate to the cluster's clients. With `None`, equal names share
+    /// limits and usage, but no record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clients: Option<ClientNames>,
-    /// How the credential is verified. Not serialized for API keys: nodes compare a hash of the settings, and older nodes know no other
-    /// method.
+    /// How the credential is verified. Not serialized for API keys: nodes compare a hash of the
+    /// settings, and older nodes know no other method.
     #[serde(flatten, skip_serializing_if = "AuthMethod::is_api_key")]
     pub method: AuthMethod,
     pub place: SourceLocation,
@@ -57,13 +60,15 @@ pub enum ClientNames {
 pub(crate) const OPERATORS_PREFIX: &str = "operators:";
 
 impl AuthProvider {
-    /// Whether the provider only authenticates operators of the admin API, and no route uses it. Such a provider comes from the file of a
-    /// node that gets its routes from the cluster's documents.
+    /// Whether the provider only authenticates operators of the admin API, and no route uses it.
+    /// Such a provider comes from the file of a node that gets its routes from the cluster's
+    /// documents.
     pub fn is_only_for_operators(&self) -> bool {
         self.name.as_str().starts_with(OPERATORS_PREFIX)
     }
 
-    /// Whether the provider checks credentials against the records that a cluster replicates: API keys, clients and revocations.
+    /// Whether the provider checks credentials against the records that a cluster replicates: API
+    /// keys, clients and revocations.
     pub fn uses_records(&self) -> bool {
         match &self.method {
             _ if self.clients == Some(ClientNames::Records) => true,
@@ -112,12 +117,14 @@ impl AuthProvider {
         self.forwards_key || self.forwards_token()
     }
 
-    /// Whether the provider verifies the signature of a body. Its header then gives away no secret, and may be passed on and stored.
+    /// Whether the provider verifies the signature of a body. Its header then gives away no secret,
+    /// and may be passed on and stored.
     pub fn is_webhook(&self) -> bool {
         matches!(self.method, AuthMethod::Webhook(_))
     }
 
-    /// Returns the headers that may carry the credential: `header` and, for Standard Webhooks, its Svix alias.
+    /// Returns the headers that may carry the credential: `header` and, for Standard Webhooks, its
+    /// Svix alias.
     pub fn headers(&self) -> impl Iterator<Item = &HeaderName> {
         let is_standard = matches!(
             &self.method,
@@ -135,7 +142,8 @@ pub enum AuthRule {
     Any,
     /// Every authentication provider of the route has to accept the caller.
     All,
-    /// A caller without any credential passes. Any other has to be accepted by at least one of the route's authentication providers.
+    /// A caller without any credential passes. Any other has to be accepted by at least one of the
+    /// route's authentication providers.
     Optional,
 }
 
@@ -166,11 +174,13 @@ pub enum AuthMethod {
     Login(Arc<LoginPolicy>),
 }
 
-/// The settings of an mTLS provider: which client certificates are accepted, and which name in them identifies the client.
+/// The settings of an mTLS provider: which client certificates are accepted, and which name in them
+/// identifies the client.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct CertificatePolicy {
     pub client_name: CertificateNameKind,
-    /// The accepted certificate names, as patterns in which `*` stands for any characters. DNS names are in lower case. Empty accepts all.
+    /// The accepted certificate names, as patterns in which `*` stands for any characters. DNS
+    /// names are in lower case. Empty accepts all.
     pub names: Vec<Arc<str>>,
 }
 
@@ -218,23 +228,26 @@ impl AuthMethod {
 pub struct TokenPolicy {
     pub keys: TokenKeySource,
     pub issuer: TokenIssuer,
-    /// The accepted audiences, one of which has to be in the token's `aud`. Empty accepts any audience.
+    /// The accepted audiences, one of which has to be in the token's `aud`. Empty accepts any
+    /// audience.
     pub audiences: Vec<Arc<str>>,
     /// The accepted signature algorithms. Never both HMAC and public-key algorithms.
     pub algorithms: Vec<TokenAlgorithm>,
     /// How far the clocks of issuer and gateway may differ.
     #[serde(serialize_with = "super::serialize_duration")]
     pub leeway: Duration,
-    /// Whether tokens without `exp` are accepted. Serialized only if set, so that nodes of earlier versions compute the same revision.
+    /// Whether tokens without `exp` are accepted. Serialized only if set, so that nodes of earlier
+    /// versions compute the same revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_exp_optional: bool,
-    /// Whether the policy verifies the tokens of an OpenID Connect browser login. These come from the issuer itself and only once, so they
-    /// may be longer than other tokens and are not cached.
+    /// Whether the policy verifies the tokens of an OpenID Connect browser login. These come from
+    /// the issuer itself and only once, so they may be longer than other tokens and are not cached.
     #[serde(skip)]
     pub is_of_login: bool,
     /// Whether the caller's JWT is forwarded to upstream endpoints.
     pub forward: bool,
-    /// The names of the claims that hold the client, scopes, roles, plan and audience. Each is `None` if the default claim is used.
+    /// The names of the claims that hold the client, scopes, roles, plan and audience. Each is
+    /// `None` if the default claim is used.
     pub claims: ClaimNames,
     /// CA certificates for the connection to the issuer, in place of the system's.
     pub ca: Option<PathBuf>,
@@ -246,7 +259,8 @@ pub struct ClaimNames {
     pub scopes: Option<Arc<str>>,
     pub roles: Option<Arc<str>>,
     pub plan: Option<Arc<str>>,
-    /// The claim that holds the audience. Serialized only if set: nodes compare a hash of the settings, and older ones lack this field.
+    /// The claim that holds the audience. Serialized only if set: nodes compare a hash of the
+    /// settings, and older ones lack this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audience: Option<Arc<str>>,
 }
@@ -283,7 +297,8 @@ impl TokenAlgorithm {
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TokenKeySource {
-    /// The issuer's OpenID configuration names the address of its key set (OpenID Connect Discovery, section 4).
+    /// The issuer's OpenID configuration names the address of its key set (OpenID Connect
+    /// Discovery, section 4).
     Discovery(Arc<str>),
     /// The full URL of the issuer's OpenID discovery document, which names the URL of the key set.
     Configuration(Arc<str>),
@@ -317,7 +332,8 @@ pub struct IntrospectionPolicy {
 }
 
 impl TokenKeySource {
-    /// Returns the configured URL from which keys are fetched, or `None` for keys that are not fetched.
+    /// Returns the configured URL from which keys are fetched, or `None` for keys that are not
+    /// fetched.
     pub fn address(&self) -> Option<&Arc<str>> {
         match self {
             Self::Discovery(address) | Self::Configuration(address) | Self::Url(address) => {
@@ -347,7 +363,8 @@ pub enum TokenIssuer {
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct EntraPolicy {
     pub cloud: EntraCloud,
-    /// Ids of the accepted tenants, in lower case. Empty accepts all organisations, but not personal accounts.
+    /// Ids of the accepted tenants, in lower case. Empty accepts all organisations, but not
+    /// personal accounts.
     pub tenants: Vec<Arc<str>>,
 }
 
@@ -392,7 +409,8 @@ impl EntraCloud {
     }
 }
 
-/// The settings of an external authorisation service: where it is, which request headers it receives, and how its response is used.
+/// The settings of an external authorisation service: where it is, which request headers it
+/// receives, and how its response is used.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ExternalAuthPolicy {
     pub protocol: ExternalAuthProtocol,
@@ -404,17 +422,20 @@ pub struct ExternalAuthPolicy {
     /// Request headers that the external auth service receives. Empty for all.
     #[serde(serialize_with = "super::header_names")]
     pub request_headers: Vec<HeaderName>,
-    /// Headers of the external auth service's response that the upstream endpoint receives. The caller's own are removed.
+    /// Headers of the external auth service's response that the upstream endpoint receives. The
+    /// caller's own are removed.
     #[serde(serialize_with = "super::header_names")]
     pub endpoint_headers: Vec<HeaderName>,
-    /// For each of `endpoint_headers` that is renamed, the name that the header has in the external auth service's response.
+    /// For each of `endpoint_headers` that is renamed, the name that the header has in the external
+    /// auth service's response.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed_headers: BTreeMap<String, String>,
-    /// Where callers without a session are sent in place of a bare 401. `{url}` is the address that they asked for and `{path}`
-    /// its path and query, both escaped. `{location}` is the `Location` of the 401.
+    /// Where callers without a session are sent in place of a bare 401. `{url}` is the address that
+    /// they asked for and `{path}` its path and query, both escaped. `{location}` is the `Location`
+    /// of the 401.
     pub login: Option<Arc<str>>,
-    /// Whether scripts and API clients that the auth service refuses with 401 are also redirected to `login`. Otherwise only browsers that
-    /// open a page are.
+    /// Whether scripts and API clients that the auth service refuses with 401 are also redirected
+    /// to `login`. Otherwise only browsers that open a page are.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub login_for_all: bool,
     /// The bearer token with which shoal authenticates to Open Policy Agent.
@@ -449,13 +470,15 @@ pub enum ExternalAuthProtocol {
     Http,
     /// Envoy's `envoy.service.auth.v3.Authorization`.
     Grpc,
-    /// Envoy's `ext_authz` over HTTP: the auth request has the caller's method, and the caller's path appended to the auth service's path.
+    /// Envoy's `ext_authz` over HTTP: the auth request has the caller's method, and the caller's
+    /// path appended to the auth service's path.
     EnvoyHttp,
     /// The REST API of Open Policy Agent.
     Opa,
 }
 
-/// A route's authorization rules: the scopes, roles and claims that a caller needs, and the networks that are exempt.
+/// A route's authorization rules: the scopes, roles and claims that a caller needs, and the
+/// networks that are exempt.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AccessRules {
     pub scopes: RequiredValues,
@@ -471,7 +494,8 @@ pub struct AccessRules {
 pub struct RequiredValues {
     pub values: Vec<Arc<str>>,
     pub any: bool,
-    /// Whether a string claim has to equal the value as a whole. Otherwise one of its words suffices.
+    /// Whether a string claim has to equal the value as a whole. Otherwise one of its words
+    /// suffices.
     pub is_whole: bool,
 }
 
@@ -491,7 +515,8 @@ impl AccessRules {
     }
 }
 
-/// Serializes the required values as a file writes them: a list for all of them, `{ any = […] }` for one, and `{ is = … }` around either.
+/// Serializes the required values as a file writes them: a list for all of them, `{ any = […] }`
+/// for one, and `{ is = … }` around either.
 impl Serialize for RequiredValues {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.is_whole {

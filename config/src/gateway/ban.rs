@@ -31,7 +31,8 @@ pub struct BanRule {
 pub struct BanRoute(pub Arc<str>);
 
 impl BanRoute {
-    /// Whether this pattern covers the route `id`. The id of a version or an operation is that of its route plus `@` or `:` and a name.
+    /// Whether this pattern covers the route `id`. The id of a version or an operation is that of
+    /// its route plus `@` or `:` and a name.
     pub fn covers(&self, id: &str) -> bool {
         match self.0.strip_suffix('*') {
             Some(beginning) => id.starts_with(beginning),
@@ -50,8 +51,9 @@ pub enum BanCause {
 }
 
 impl BanCause {
-    /// Returns `None` for a code that a ban rule cannot count. It can count all errors that the caller causes, except the refusal by a ban
-    /// and errors for a request head that cannot be parsed.
+    /// Returns `None` for a code that a ban rule cannot count. It can count all errors that the
+    /// caller causes, except the refusal by a ban and errors for a request head that cannot be
+    /// parsed.
     pub(crate) fn of_code(code: ErrorCode) -> Option<Self> {
         match code {
             ErrorCode::Banned
@@ -80,7 +82,8 @@ impl BanRule {
             }
     }
 
-    /// Whether a response with this status and shoal error code counts towards a ban under this rule.
+    /// Whether a response with this status and shoal error code counts towards a ban under this
+    /// rule.
     pub fn counts(&self, status: u16, code: Option<ErrorCode>) -> bool {
         self.count.iter().any(|cause| match cause {
             BanCause::Status(counted) => *counted == status,
@@ -88,7 +91,8 @@ impl BanRule {
         })
     }
 
-    /// Whether the ban rule counts and refuses the requests from `address` to the route with this id.
+    /// Whether the ban rule counts and refuses the requests from `address` to the route with this
+    /// id.
     pub fn applies_to(&self, address: IpAddr, route: Option<&str>) -> bool {
         let has_route = self.routes.is_empty()
             || route.is_some_and(|id| self.routes.iter().any(|named| named.covers(id)));

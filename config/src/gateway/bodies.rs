@@ -1,4 +1,5 @@
-//! A route's settings for validating and transforming bodies, and the operations of its OpenAPI document.
+//! A route's settings for validating and transforming bodies, and the operations of its OpenAPI
+//! document.
 
 use crate::{
     ApiDocument, ApiOperation, ApiSegment, BodySchema, BodyTemplate, CatchAll, JsonPath, LimitMode,
@@ -9,10 +10,12 @@ use http::Method;
 use serde::Serialize;
 use std::sync::Arc;
 
-/// The maximum size in bytes of a body that is read into memory as a whole, whatever limit a route sets.
+/// The maximum size in bytes of a body that is read into memory as a whole, whatever limit a route
+/// sets.
 pub const WHOLE_BODY_MAX: u64 = 64 << 20;
 
-/// One step in transforming a request or response body. Each step gets the result of the previous one.
+/// One step in transforming a request or response body. Each step gets the result of the previous
+/// one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BodyStep {
@@ -27,7 +30,8 @@ pub struct JsonEdits {
     /// The only fields that are kept. `None` keeps all.
     pub keep: Option<Vec<JsonPath>>,
     pub remove: Vec<JsonPath>,
-    /// The fields to rename, as old and new path. Both paths have the same steps up to their last list or wildcard.
+    /// The fields to rename, as old and new path. Both paths have the same steps up to their last
+    /// list or wildcard.
     pub rename: Vec<(JsonPath, JsonPath)>,
     pub set: Vec<(JsonPath, JsonSetValue)>,
     pub wrap: Option<JsonPath>,
@@ -39,7 +43,8 @@ pub enum JsonSetValue {
     /// A constant value for a JSON field, already serialized as JSON.
     Fixed(Arc<str>),
     Template(ValueTemplate),
-    /// A string for a JSON field that comes from an environment variable or a file, and is treated as a secret.
+    /// A string for a JSON field that comes from an environment variable or a file, and is treated
+    /// as a secret.
     External(Secret),
     List(Vec<JsonSetValue>),
     Object(Vec<(Arc<str>, JsonSetValue)>),
@@ -82,7 +87,8 @@ pub struct OpenApiUse {
 #[derive(PartialEq, Debug)]
 pub struct RouteDocument {
     pub used: OpenApiUse,
-    /// Whether the OpenAPI document describes requests as endpoints receive them, rather than as callers send them.
+    /// Whether the OpenAPI document describes requests as endpoints receive them, rather than as
+    /// callers send them.
     pub is_of_service: bool,
     /// The path segments before the paths of the OpenAPI document. `None` matches any segment.
     pub base: Vec<Option<Arc<str>>>,
@@ -90,7 +96,8 @@ pub struct RouteDocument {
     pub route: RouteId,
 }
 
-/// The copies of a route that serve single OpenAPI operations: one for each operation whose requests the route can match.
+/// The copies of a route that serve single OpenAPI operations: one for each operation whose
+/// requests the route can match.
 #[derive(Clone, Debug)]
 pub struct RouteOperations {
     pub document: Arc<RouteDocument>,
@@ -111,7 +118,8 @@ pub struct RouteOperation {
 }
 
 impl RouteDocument {
-    /// The part of a request path that the OpenAPI document describes. `None` if the path does not begin with the base path.
+    /// The part of a request path that the OpenAPI document describes. `None` if the path does not
+    /// begin with the base path.
     pub fn below_base<'p>(&self, path: &'p str) -> Option<&'p str> {
         let rest = self.base.iter().try_fold(path, |rest, wanted| {
             let rest = rest.strip_prefix('/')?;
@@ -128,7 +136,8 @@ impl RouteDocument {
 }
 
 impl RouteOperations {
-    /// Returns the position in `routes` of the route for the operation that has this index in the OpenAPI document.
+    /// Returns the position in `routes` of the route for the operation that has this index in the
+    /// OpenAPI document.
     pub fn position(&self, index: usize) -> Option<usize> {
         self.routes
             .binary_search_by_key(&Some(index), |route| {
@@ -155,7 +164,8 @@ impl RouteOperation {
 }
 
 impl Route {
-    /// Returns the routes for this route's versions and operations, including the operations of each version.
+    /// Returns the routes for this route's versions and operations, including the operations of
+    /// each version.
     pub fn inner_routes(&self) -> impl Iterator<Item = &Arc<Route>> {
         let versions = self.versions.iter().flat_map(|versions| &versions.routes);
         let with_operations = [self]
@@ -169,8 +179,9 @@ impl Route {
         self.cache.is_some() || self.inner_routes().any(|inner| inner.cache.is_some())
     }
 
-    /// Returns a matcher for the requests that callers send for this route's OpenAPI operation. It may match more requests, for example if
-    /// `request.path` replaces the path, so that the callers' paths cannot be derived from the operation's.
+    /// Returns a matcher for the requests that callers send for this route's OpenAPI operation. It
+    /// may match more requests, for example if `request.path` replaces the path, so that the
+    /// callers' paths cannot be derived from the operation's.
     pub(crate) fn operation_matcher(&self) -> Option<RouteMatcher> {
         let operation = self.operation.as_ref()?;
         let mut matcher = RouteMatcher::clone(&self.matcher);
@@ -241,7 +252,8 @@ impl Route {
         )
     }
 
-    /// Returns the route's id or, for an operation, the id of the route or version that it belongs to.
+    /// Returns the route's id or, for an operation, the id of the route or version that it belongs
+    /// to.
     pub fn id_without_operation(&self) -> &RouteId {
         let of_document = self
             .operation

@@ -1,4 +1,5 @@
-//! The response cache settings: which responses a route caches, which callers share them, and how much memory a node uses for them.
+//! The response cache settings: which responses a route caches, which callers share them, and how
+//! much memory a node uses for them.
 
 use super::{serialize_duration, serialize_duration_or_forever, serialize_duration_or_none};
 use crate::{ByteSize, ValueTemplate};
@@ -13,7 +14,8 @@ pub struct CachePolicy {
     /// How long a cached response is fresh if the endpoint's response headers give no lifetime.
     #[serde(serialize_with = "serialize_duration_or_none")]
     pub ttl: Option<Duration>,
-    /// The `ttl` for specific statuses. `ttl` itself applies to the other statuses that HTTP lets a cache store by default.
+    /// The `ttl` for specific statuses. `ttl` itself applies to the other statuses that HTTP lets a
+    /// cache store by default.
     #[serde(
         skip_serializing_if = "BTreeMap::is_empty",
         serialize_with = "serialize_ttls"
@@ -24,8 +26,8 @@ pub struct CachePolicy {
     #[serde(serialize_with = "super::header_names")]
     pub vary: Vec<HeaderName>,
     pub tags: Vec<ValueTemplate>,
-    /// How long a stale response may be served while it is revalidated. Like `stale_if_error`, it applies only if the response has no
-    /// `Cache-Control` directive of that name.
+    /// How long a stale response may be served while it is revalidated. Like `stale_if_error`, it
+    /// applies only if the response has no `Cache-Control` directive of that name.
     #[serde(serialize_with = "serialize_duration")]
     pub stale_while_revalidate: Duration,
     #[serde(serialize_with = "serialize_duration")]
@@ -42,8 +44,8 @@ fn serialize_ttls<S: Serializer>(ttls: &BTreeMap<u16, Duration>, s: S) -> Result
 /// Which callers share a cached response.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum CacheSharing {
-    /// On a route without authentication, all callers share a cached response, unless a request carries a credential that is meant for the
-    /// upstream endpoint.
+    /// On a route without authentication, all callers share a cached response, unless a request
+    /// carries a credential that is meant for the upstream endpoint.
     #[default]
     Anonymous,
     Caller,
@@ -56,7 +58,8 @@ pub enum CacheSharing {
 /// The node's settings for the response cache, from `[cache]`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct CacheConfig {
-    /// The memory limit of the cache. `None` means [`CacheConfig::MEMORY_DEFAULT`], or less on a node with little memory.
+    /// The memory limit of the cache. `None` means [`CacheConfig::MEMORY_DEFAULT`], or less on a
+    /// node with little memory.
     pub memory: Option<ByteSize>,
     pub body_max: ByteSize,
     pub region: RegionTier,

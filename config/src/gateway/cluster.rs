@@ -9,15 +9,17 @@ use std::{fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 pub struct ClusterConfig {
     pub name: Arc<str>,
     pub bind: SocketAddr,
-    /// Address at which other nodes reach this one. Port 0 stands for the port that `bind` gets from the system.
+    /// Address at which other nodes reach this one. Port 0 stands for the port that `bind` gets
+    /// from the system.
     pub advertise: SocketAddr,
     pub join: Vec<SeedAddress>,
-    /// How long the other nodes remember this node as a cluster member after it disappears without announcing that it leaves.
+    /// How long the other nodes remember this node as a cluster member after it disappears without
+    /// announcing that it leaves.
     pub forget_after: Duration,
     /// Join token for a node without a certificate.
     pub token: Option<Secret>,
-    /// A secret that contains the CA of the node's region and the secrets that all nodes share. A node that has it signs its own
-    /// certificate.
+    /// A secret that contains the CA of the node's region and the secrets that all nodes share. A
+    /// node that has it signs its own certificate.
     pub authority: Option<Secret>,
     /// Certificates from a CA other than the cluster's.
     pub tls: Option<ClusterTls>,

@@ -1,7 +1,8 @@
-//! Computes the set of requests that two routes both match, and whether other routes cover that set. The calling code has to compare hosts.
+//! Computes the set of requests that two routes both match, and whether other routes cover that
+//! set. The calling code has to compare hosts.
 //!
-//! Both results are conservative: the set may include requests that do not match both routes, and a covered set may be reported as not
-//! covered.
+//! Both results are conservative: the set may include requests that do not match both routes, and a
+//! covered set may be reported as not covered.
 
 use crate::{
     ListenerName, PathPattern, PathSegment, RouteMatcher, ValueMatch, path_pattern::literal,
@@ -57,7 +58,8 @@ impl<'a> CommonRequests<'a> {
         })
     }
 
-    /// Whether every request in this intersection of two routes also matches one of `routes`. Different routes may cover different methods.
+    /// Whether every request in this intersection of two routes also matches one of `routes`.
+    /// Different routes may cover different methods.
     pub(crate) fn are_matched_by<'m>(
         &self,
         routes: impl Iterator<Item = &'m RouteMatcher>,
@@ -73,7 +75,8 @@ impl<'a> CommonRequests<'a> {
 
     fn meet_all_but_methods(&self, route: &RouteMatcher) -> bool {
         let either = |holds: &dyn Fn(&RouteMatcher) -> bool| self.both.iter().any(|one| holds(one));
-        // A listener that redirects serves only the routes that name it, so naming none does not include naming some.
+        // A listener that redirects serves only the routes that name it, so naming none does not
+        // include naming some.
         let listeners = if route.listeners.is_empty() {
             either(&|one| one.listeners.is_empty())
         } else {
@@ -114,7 +117,8 @@ impl<'a> CommonRequests<'a> {
     }
 }
 
-/// Returns the intersection of two lists, where an empty list means everything. `None` if they have nothing in common.
+/// Returns the intersection of two lists, where an empty list means everything. `None` if they have
+/// nothing in common.
 fn common<'a, T: PartialEq>(a: &'a [T], b: &'a [T]) -> Option<Vec<&'a T>> {
     if a.is_empty() || b.is_empty() {
         return Some(a.iter().chain(b).collect());
@@ -200,7 +204,8 @@ fn includes(outer: &PathPattern, inner: &PathPattern, in_any_case: bool) -> bool
             .all(|(outer, inner)| segment_includes(outer, inner, in_any_case))
 }
 
-/// Whether `outer` matches every segment that `inner` matches. A capture matches every segment but the empty one.
+/// Whether `outer` matches every segment that `inner` matches. A capture matches every segment but
+/// the empty one.
 fn segment_includes(outer: &PathSegment, inner: &PathSegment, in_any_case: bool) -> bool {
     match literal(outer) {
         Some(text) => literal(inner)
@@ -209,8 +214,8 @@ fn segment_includes(outer: &PathSegment, inner: &PathSegment, in_any_case: bool)
     }
 }
 
-/// Whether no request can meet both lists of conditions. Two different values do not exclude each other, because a request may have a
-/// header or a parameter twice.
+/// Whether no request can meet both lists of conditions. Two different values do not exclude each
+/// other, because a request may have a header or a parameter twice.
 fn are_exclusive<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
     let is_absent = |value: &ValueMatch| matches!(value, ValueMatch::Absent);
     a.iter().any(|(name, one)| {

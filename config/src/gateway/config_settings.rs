@@ -1,4 +1,5 @@
-//! The `[config]` settings: where a node gets its cluster-wide configuration from, and the canary stages in which a change is rolled out.
+//! The `[config]` settings: where a node gets its cluster-wide configuration from, and the canary
+//! stages in which a change is rolled out.
 
 use crate::{Allowances, format_duration};
 use serde::{Serialize, Serializer};
@@ -9,17 +10,19 @@ use strum::EnumString;
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ConfigSettings {
     pub source: ConfigOrigin,
-    /// The canary stages, in the order in which a configuration change passes them. Empty if changes have no canary rollout.
+    /// The canary stages, in the order in which a configuration change passes them. Empty if
+    /// changes have no canary rollout.
     pub trial: Vec<TrialStage>,
-    /// The files, variables and other resources of this node that configuration documents may use. Empty if the configuration is made
-    /// without documents.
+    /// The files, variables and other resources of this node that configuration documents may use.
+    /// Empty if the configuration is made without documents.
     #[serde(skip)]
     pub allowances: Arc<Allowances>,
 }
 
 impl ConfigSettings {
-    /// Whether two `[config]` sections differ in a way that affects the running node. `[[config.allow]]` is ignored while the node serves
-    /// its own file instead of the cluster's documents, although it does apply to a proposed configuration that is checked on the node.
+    /// Whether two `[config]` sections differ in a way that affects the running node.
+    /// `[[config.allow]]` is ignored while the node serves its own file instead of the cluster's
+    /// documents, although it does apply to a proposed configuration that is checked on the node.
     pub(crate) fn differs_in_effect(&self, other: &Self) -> bool {
         let Self {
             source,
@@ -40,7 +43,8 @@ pub enum ConfigOrigin {
     Cluster,
 }
 
-/// One stage of a canary rollout of a configuration change: which nodes serve it before all do, and for how long.
+/// One stage of a canary rollout of a configuration change: which nodes serve it before all do, and
+/// for how long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TrialStage {
     pub scope: TrialScope,

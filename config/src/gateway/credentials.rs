@@ -18,8 +18,8 @@ use std::{
 /// The headers in which upstream APIs expect their keys.
 pub const KEY_HEADERS: [&str; 4] = ["authorization", "api-key", "x-api-key", "x-goog-api-key"];
 
-/// The credentials that requests to a service's endpoints carry. URLs in them begin with `http://` or `https://`, and have a host but no
-/// user or password.
+/// The credentials that requests to a service's endpoints carry. URLs in them begin with `http://`
+/// or `https://`, and have a host but no user or password.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum UpstreamCredentials {
@@ -47,7 +47,8 @@ pub struct TokenExchange {
     pub token_url: Arc<str>,
     #[serde(flatten)]
     pub client: ClientRegistration,
-    /// The providers whose tokens are sent to `token_url`. If empty, those whose issuer it belongs to.
+    /// The providers whose tokens are sent to `token_url`. If empty, those whose issuer it belongs
+    /// to.
     pub from: Vec<Arc<str>>,
     /// `scope`, `audience`, `resource`, and further fields of the request.
     pub parameters: BTreeMap<Arc<str>, TokenParameter>,
@@ -55,7 +56,8 @@ pub struct TokenExchange {
 }
 
 impl TokenExchange {
-    /// Whether the token endpoint may see the tokens that this provider accepts. A login keeps the access token only to forward it.
+    /// Whether the token endpoint may see the tokens that this provider accepts. A login keeps the
+    /// access token only to forward it.
     pub fn takes_tokens_of(&self, provider: &AuthProvider) -> bool {
         let Some(policy) = provider
             .token_policy()
@@ -112,8 +114,9 @@ pub struct OAuthClient {
     pub secret_in: SecretPlace,
     pub scopes: Vec<Arc<str>>,
     pub audience: Option<Arc<str>>,
-    /// The `resource` parameter of the OAuth token request. Serialized only if set, like `parameters`: nodes compare a hash of the
-    /// serialized settings, and earlier releases have neither field.
+    /// The `resource` parameter of the OAuth token request. Serialized only if set, like
+    /// `parameters`: nodes compare a hash of the serialized settings, and earlier releases have
+    /// neither field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<Arc<str>>,
     /// Additional parameters of the OAuth token request.
@@ -128,7 +131,8 @@ pub struct OAuthClient {
 #[serde(untagged)]
 pub enum TokenParameter {
     Plain(Arc<str>),
-    /// A token request parameter whose value comes from the environment or a file, and is treated as a secret.
+    /// A token request parameter whose value comes from the environment or a file, and is treated
+    /// as a secret.
     Secret(Secret),
 }
 
@@ -136,7 +140,8 @@ pub enum TokenParameter {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SecretPlace {
-    /// The client secret is sent in the `Authorization` header, which every token endpoint has to support.
+    /// The client secret is sent in the `Authorization` header, which every token endpoint has to
+    /// support.
     Header,
     Body,
 }
@@ -154,26 +159,28 @@ pub struct ManagedIdentity {
     pub identity_header: Option<Secret>,
 }
 
-/// An application of Microsoft Entra ID that trusts the tokens of another issuer, such as a Kubernetes cluster.
+/// An application of Microsoft Entra ID that trusts the tokens of another issuer, such as a
+/// Kubernetes cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct WorkloadIdentity {
-    /// The Entra ID authority from the configuration file, or the default. Azure's environment variables may replace it, so token requests
-    /// use [`Self::authority_in_effect`].
+    /// The Entra ID authority from the configuration file, or the default. Azure's environment
+    /// variables may replace it, so token requests use [`Self::authority_in_effect`].
     pub authority: Arc<str>,
     pub tenant: Arc<str>,
     pub client_id: Arc<str>,
-    /// The path of the identity token file from the configuration, or the default. Azure's environment variables may replace it, so the
-    /// node reads [`Self::token_file_in_effect`].
+    /// The path of the identity token file from the configuration, or the default. Azure's
+    /// environment variables may replace it, so the node reads [`Self::token_file_in_effect`].
     pub token_file: PathBuf,
     pub scopes: Vec<Arc<str>>,
     pub ca: Option<PathBuf>,
-    /// The values from Azure's environment variables. They are left out of the configuration's revision hash, because the AKS webhook gives
-    /// each pod a different token path.
+    /// The values from Azure's environment variables. They are left out of the configuration's
+    /// revision hash, because the AKS webhook gives each pod a different token path.
     #[serde(skip_serializing_if = "WorkloadEnvironment::is_empty")]
     pub from_environment: WorkloadEnvironment,
 }
 
-/// The workload identity settings that are taken from Azure's environment variables because the configuration file leaves them out.
+/// The workload identity settings that are taken from Azure's environment variables because the
+/// configuration file leaves them out.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct WorkloadEnvironment {
     pub authority: Option<Arc<str>>,
@@ -188,8 +195,8 @@ impl WorkloadIdentity {
             .unwrap_or(&self.authority)
     }
 
-    /// Returns the path of the file with the workload's own token, which is exchanged for an Entra ID token. The file is read for each
-    /// exchange, because the token in it is rotated.
+    /// Returns the path of the file with the workload's own token, which is exchanged for an Entra
+    /// ID token. The file is read for each exchange, because the token in it is rotated.
     pub fn token_file_in_effect(&self) -> &Path {
         self.from_environment
             .token_file

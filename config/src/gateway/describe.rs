@@ -1,6 +1,8 @@
-//! A route as JSON for operators: all values in effect, and where it is defined. Secrets are masked.
+//! A route as JSON for operators: all values in effect, and where it is defined. Secrets are
+//! masked.
 //!
-//! The revision is a hash of this description, so this module decides which settings of a route the revision covers.
+//! The revision is a hash of this description, so this module decides which settings of a route the
+//! revision covers.
 
 use crate::{
     AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, HeaderEditValue,
@@ -13,18 +15,21 @@ use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
 use std::{fmt, sync::Arc};
 
-/// The route settings that its JSON description masks or leaves out, but that a reload must still compare to detect a change.
+/// The route settings that its JSON description masks or leaves out, but that a reload must still
+/// compare to detect a change.
 pub(crate) struct UndescribedKeys<'r> {
     /// The route's auth providers, of which its JSON description has only the names.
     pub(crate) providers: &'r [Arc<AuthProvider>],
     pub(crate) version_routes: &'r [Arc<Route>],
-    /// The request rewrite, whose secret header and query values the route's JSON description masks.
+    /// The request rewrite, whose secret header and query values the route's JSON description
+    /// masks.
     pub(crate) request: &'r RequestRewrite,
     pub(crate) response: &'r ResponseRewrite,
-    /// The route's rarely used settings, including its CEL conditions. The route's JSON description masks conditions that have a value from
-    /// an environment variable or a local file.
+    /// The route's rarely used settings, including its CEL conditions. The route's JSON description
+    /// masks conditions that have a value from an environment variable or a local file.
     pub(crate) rules: &'r Option<Arc<RouteRules>>,
-    /// The route's timeouts. Its JSON description does not say whether `first_byte` is set explicitly.
+    /// The route's timeouts. Its JSON description does not say whether `first_byte` is set
+    /// explicitly.
     pub(crate) deadlines: &'r Option<Box<Deadlines>>,
     pub(crate) is_max_body_written: bool,
 }
@@ -35,17 +40,18 @@ impl Route {
         self.described_and_rest().0
     }
 
-    /// Returns what is compared to detect a changed route: its JSON description without source locations, as the revision hashes it, and
-    /// the settings that the description lacks.
+    /// Returns what is compared to detect a changed route: its JSON description without source
+    /// locations, as the revision hashes it, and the settings that the description lacks.
     pub(crate) fn content(&self) -> (Value, UndescribedKeys<'_>) {
         let (mut described, rest) = self.described_and_rest();
         remove_locations(&mut described);
         (described, rest)
     }
 
-    /// Returns the route's JSON description and the settings that it masks or omits, for `config show`, the revision hash and reloads.
-    /// Structs are destructured without `..`, so that a new field does not compile until it is described, is among the [`UndescribedKeys`],
-    /// or is marked as following from other fields.
+    /// Returns the route's JSON description and the settings that it masks or omits, for
+    /// `config show`, the revision hash and reloads. Structs are destructured without `..`, so that
+    /// a new field does not compile until it is described, is among the [`UndescribedKeys`], or is
+    /// marked as following from other fields.
     fn described_and_rest(&self) -> (Value, UndescribedKeys<'_>) {
         let Self {
             id,
@@ -223,7 +229,8 @@ impl Route {
             .map(|provider| json!(provider.name))
             .collect();
         route["scopes"] = json!(scopes);
-        // Left out where there are none: nodes compare a hash of this, and older ones do not write them.
+        // Left out where there are none: nodes compare a hash of this, and older ones do not write
+        // them.
         if !roles.values.is_empty() {
             route["roles"] = json!(roles);
         }
@@ -405,8 +412,9 @@ const POLICY_KEYS: [&str; 17] = [
 ];
 
 impl RouteOperations {
-    /// Describes a route's OpenAPI operations as JSON. They inherit most settings from the route, so only operations with settings of their
-    /// own are listed, and only with the keys that an operation can override.
+    /// Describes a route's OpenAPI operations as JSON. They inherit most settings from the route,
+    /// so only operations with settings of their own are listed, and only with the keys that an
+    /// operation can override.
     fn describe(&self) -> Value {
         let mut described = json!(self.document.used);
         described["of_service"] = json!(self.document.is_of_service);
@@ -418,7 +426,8 @@ impl RouteOperations {
             .filter(|route| route.operation.as_ref().is_some_and(|it| it.has_settings));
         let settings = with_settings.map(|route| {
             let all = route.describe();
-            // The revision of a configuration without these stays what earlier releases have made of it.
+            // The revision of a configuration without these stays what earlier releases have made
+            // of it.
             let has_policies = route.operation.as_ref().is_some_and(|it| it.has_policies);
             let policies = if has_policies { &POLICY_KEYS[..] } else { &[] };
             let keys = [

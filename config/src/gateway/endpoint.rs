@@ -1,4 +1,5 @@
-//! Upstream endpoints: their addresses and locality, DNS discovery, and the HTTP version and TLS settings for connecting to them.
+//! Upstream endpoints: their addresses and locality, DNS discovery, and the HTTP version and TLS
+//! settings for connecting to them.
 
 use crate::NodeConfig;
 use serde::Serialize;
@@ -23,7 +24,8 @@ pub struct Endpoint {
     pub region: Option<Arc<str>>,
     /// The endpoint's zone. `None` means the node's zone.
     pub zone: Option<Arc<str>>,
-    /// The endpoint's failover priority. Endpoints with a higher number are used when those with lower numbers cannot carry the load.
+    /// The endpoint's failover priority. Endpoints with a higher number are used when those with
+    /// lower numbers cannot carry the load.
     pub priority: u16,
     /// Whether the endpoint gets no new requests.
     pub drain: bool,
@@ -44,8 +46,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns a copy with only what connections to the endpoint depend on: TLS, host and port. Weight, priority, region, zone and drain
-    /// state have their defaults.
+    /// Returns a copy with only what connections to the endpoint depend on: TLS, host and port.
+    /// Weight, priority, region, zone and drain state have their defaults.
     pub fn identity(&self) -> Self {
         Self::new(self.tls, Arc::clone(&self.host), self.port)
     }
@@ -67,7 +69,8 @@ impl Endpoint {
         self.address().is_none() && self.socket().is_none()
     }
 
-    /// Returns how far the endpoint is from a node. An endpoint without region or zone counts as being in those of the node.
+    /// Returns how far the endpoint is from a node. An endpoint without region or zone counts as
+    /// being in those of the node.
     pub fn locality(&self, node: &NodeConfig) -> Locality {
         let same = |place: &Option<Arc<str>>, of_node: &Arc<str>| {
             place.as_ref().is_none_or(|place| place == of_node)
@@ -82,8 +85,8 @@ impl Endpoint {
         }
     }
 
-    /// `host:port`, with brackets around an IPv6 address. A trailing dot of the host is removed, because many servers do not recognise
-    /// their name with it. A socket is `unix:PATH`.
+    /// `host:port`, with brackets around an IPv6 address. A trailing dot of the host is removed,
+    /// because many servers do not recognise their name with it. A socket is `unix:PATH`.
     pub fn authority(&self) -> String {
         if self.socket().is_some() {
             return format!("unix:{}", self.host);
@@ -167,7 +170,8 @@ pub struct EndpointTls {
     pub identity: Option<ClientCertificateFiles>,
     /// Name for SNI and certificate verification; `None` means the endpoint's host.
     pub server_name: Option<Arc<str>>,
-    /// A check of the endpoint's certificate that replaces the check of the server name. Only Kubernetes objects set it.
+    /// A check of the endpoint's certificate that replaces the check of the server name. Only
+    /// Kubernetes objects set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<CertificateCheck>,
 }

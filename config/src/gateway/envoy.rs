@@ -1,4 +1,5 @@
-//! The settings that select which of Envoy's rate limit descriptors a limit matches, and how it counts them.
+//! The settings that select which of Envoy's rate limit descriptors a limit matches, and how it
+//! counts them.
 
 use crate::{Limit, LimitName, QuotaWindow};
 use serde::Serialize;
@@ -13,14 +14,16 @@ pub struct EnvoyMatch {
     pub replaces: Vec<LimitName>,
     /// Whether the hits of an Envoy rate limit descriptor report usage that has already happened.
     pub reported: bool,
-    /// Whether the limit matches only Envoy descriptors that carry a rate limit override equal to this limit's rate.
+    /// Whether the limit matches only Envoy descriptors that carry a rate limit override equal to
+    /// this limit's rate.
     pub by_override: bool,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct DescriptorEntry {
     pub key: Arc<str>,
-    /// The value that the entry must have, in which `*` stands for any characters. `None` matches any value.
+    /// The value that the entry must have, in which `*` stands for any characters. `None` matches
+    /// any value.
     pub value: Option<Arc<str>>,
     /// Whether each value of this descriptor entry is counted in a rate limit bucket of its own.
     pub is_counted: bool,
@@ -70,7 +73,8 @@ impl fmt::Display for DescriptorEntry {
 }
 
 impl FixedVerdict {
-    /// Returns what a limit that always allows or always denies admits, `everything` or `nothing`. The word is shown in place of a rate.
+    /// Returns what a limit that always allows or always denies admits, `everything` or `nothing`.
+    /// The word is shown in place of a rate.
     pub fn allows(self) -> &'static str {
         match self {
             Self::Allow => "everything",
@@ -80,8 +84,8 @@ impl FixedVerdict {
 }
 
 impl EnvoyRate {
-    /// Converts a limit into Envoy's requests per unit. A rate uses the shortest unit that is not shorter than its own period: `5/10s` is
-    /// 30 a minute.
+    /// Converts a limit into Envoy's requests per unit. A rate uses the shortest unit that is not
+    /// shorter than its own period: `5/10s` is 30 a minute.
     pub fn of(limit: &Limit) -> Self {
         use EnvoyUnit::{Day, Hour, Minute, Month, Second, Week, Year};
         const DAY: u128 = 86_400;

@@ -1,4 +1,5 @@
-//! The settings for JSON-to-gRPC transcoding, which lets callers that send JSON call a gRPC service.
+//! The settings for JSON-to-gRPC transcoding, which lets callers that send JSON call a gRPC
+//! service.
 
 use crate::ByteSize;
 use serde::Serialize;
@@ -7,8 +8,8 @@ use std::path::PathBuf;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct GrpcTranscoding {
     pub source: ProtoSource,
-    /// The full names of the gRPC services that transcoded requests may reach. If empty, the source of the Protobuf definitions determines
-    /// them.
+    /// The full names of the gRPC services that transcoded requests may reach. If empty, the source
+    /// of the Protobuf definitions determines them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
     pub unknown_fields: UnknownFields,
@@ -31,7 +32,8 @@ pub enum ProtoSource {
     },
     /// A compiled `google.protobuf.FileDescriptorSet`.
     DescriptorSet(PathBuf),
-    /// The definitions are fetched from the endpoints by gRPC server reflection (`grpc.reflection`).
+    /// The definitions are fetched from the endpoints by gRPC server reflection
+    /// (`grpc.reflection`).
     Reflection,
     /// No Protobuf definitions are available, so callers that send JSON cannot be served.
     Unknown,

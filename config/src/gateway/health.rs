@@ -12,7 +12,8 @@ pub struct HealthPolicy {
     pub probe: ProbeKind,
     /// The port that probes connect to. `None` means the endpoint's own port.
     pub port: Option<u16>,
-    /// Time between two probes of an endpoint by one node, before jitter. In a cluster it grows with the number of nodes.
+    /// Time between two probes of an endpoint by one node, before jitter. In a cluster it grows
+    /// with the number of nodes.
     #[serde(serialize_with = "serialize_duration")]
     pub interval: Duration,
     /// Random variation of each interval, as a share of it.
@@ -45,7 +46,8 @@ pub enum ProbeKind {
     Tcp,
     /// `grpc.health.v1.Health/Check`.
     Grpc {
-        /// The service name in the gRPC health check request. Empty asks about the endpoint as a whole.
+        /// The service name in the gRPC health check request. Empty asks about the endpoint as a
+        /// whole.
         service: Arc<str>,
     },
 }
@@ -73,20 +75,25 @@ impl Serialize for StatusRange {
     }
 }
 
-/// Passive health checks: endpoints whose requests fail are ejected for a while. The names are those of Envoy's `OutlierDetection`.
+/// Passive health checks: endpoints whose requests fail are ejected for a while. The names are
+/// those of Envoy's `OutlierDetection`.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct OutlierPolicy {
-    /// The number of consecutive 5xx responses and connection failures that eject an endpoint; 0 is off.
+    /// The number of consecutive 5xx responses and connection failures that eject an endpoint; 0 is
+    /// off.
     pub consecutive_5xx: u32,
-    /// The number of consecutive 502, 503 and 504 responses and connection failures that eject an endpoint; 0 is off.
+    /// The number of consecutive 502, 503 and 504 responses and connection failures that eject an
+    /// endpoint; 0 is off.
     pub consecutive_gateway_failure: u32,
-    /// The number of consecutive connection failures (not connected, timed out, or response broken off) that eject an endpoint; 0 is off.
+    /// The number of consecutive connection failures (not connected, timed out, or response broken
+    /// off) that eject an endpoint; 0 is off.
     pub consecutive_local_origin_failure: u32,
-    /// How often the success rates of endpoints are compared. Each interval without a new ejection also reduces an endpoint's count of
-    /// ejections by one.
+    /// How often the success rates of endpoints are compared. Each interval without a new ejection
+    /// also reduces an endpoint's count of ejections by one.
     #[serde(serialize_with = "serialize_duration")]
     pub interval: Duration,
-    /// Length of the first ejection; the second in a row takes twice as long, the third three times.
+    /// Length of the first ejection; the second in a row takes twice as long, the third three
+    /// times.
     #[serde(serialize_with = "serialize_duration")]
     pub base_ejection_time: Duration,
     #[serde(serialize_with = "serialize_duration")]
@@ -97,10 +104,12 @@ pub struct OutlierPolicy {
     pub max_ejection_percent: Ratio,
     /// The minimum number of endpoints that stay in use even if their requests fail.
     pub min_healthy: u32,
-    /// The minimum number of endpoints that must have had `success_rate_request_volume` requests before success rates are compared.
+    /// The minimum number of endpoints that must have had `success_rate_request_volume` requests
+    /// before success rates are compared.
     pub success_rate_minimum_hosts: u32,
     pub success_rate_request_volume: u32,
-    /// How far an endpoint's success rate must be below the mean for it to be ejected, in thousandths of a standard deviation.
+    /// How far an endpoint's success rate must be below the mean for it to be ejected, in
+    /// thousandths of a standard deviation.
     pub success_rate_stdev_factor: u32,
     /// Share of failed requests per interval at which an endpoint is ejected; `None` is off.
     pub failure_percentage_threshold: Option<Ratio>,
@@ -113,16 +122,19 @@ pub struct OutlierPolicy {
 /// Limits on requests in flight, and when an endpoint gets no requests at all.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct BreakerPolicy {
-    /// The maximum number of requests in flight to all endpoints of the service together. `None` is unlimited.
+    /// The maximum number of requests in flight to all endpoints of the service together. `None` is
+    /// unlimited.
     pub max_requests: Option<u32>,
     /// The maximum number of requests in flight to one endpoint. `None` is unlimited.
     pub max_requests_per_endpoint: Option<u32>,
     /// The maximum number of requests that may wait for a connection to an endpoint.
     pub max_waiting: u32,
-    /// The error rate at which an endpoint's circuit breaker opens. `None` if failed requests never open it.
+    /// The error rate at which an endpoint's circuit breaker opens. `None` if failed requests never
+    /// open it.
     pub errors: Option<ErrorRatePolicy>,
-    /// The number of test requests that an endpoint must answer successfully, after its circuit breaker was open or it was ejected, before
-    /// it gets its full share of requests again. At least 1.
+    /// The number of test requests that an endpoint must answer successfully, after its circuit
+    /// breaker was open or it was ejected, before it gets its full share of requests again. At
+    /// least 1.
     pub half_open: u32,
 }
 
@@ -133,9 +145,11 @@ pub struct ErrorRatePolicy {
     pub ratio: Ratio,
     #[serde(serialize_with = "serialize_duration")]
     pub window: Duration,
-    /// The minimum number of requests within the window before the error ratio can open the circuit breaker.
+    /// The minimum number of requests within the window before the error ratio can open the circuit
+    /// breaker.
     pub min_requests: u32,
-    /// How long the circuit breaker stays open the first time. The time doubles with each consecutive opening.
+    /// How long the circuit breaker stays open the first time. The time doubles with each
+    /// consecutive opening.
     #[serde(serialize_with = "serialize_duration")]
     pub open: Duration,
     #[serde(serialize_with = "serialize_duration")]

@@ -22,10 +22,11 @@ pub struct KeyVaultConfig {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VaultIdentity {
-    /// The Azure identity that is configured in `credentials`. That setting also names the resource that its access tokens are for.
+    /// The Azure identity that is configured in `credentials`. That setting also names the resource
+    /// that its access tokens are for.
     Written(UpstreamCredentials),
-    /// The identity that Azure's environment variables name. The resource for which access tokens are requested is derived from each
-    /// vault's address.
+    /// The identity that Azure's environment variables name. The resource for which access tokens
+    /// are requested is derived from each vault's address.
     Found(UpstreamCredentials),
 }
 
@@ -60,8 +61,8 @@ impl VaultIdentity {
     }
 }
 
-/// The settings that a node needs to fetch secrets from Azure Key Vault. They are read before the rest of the node's file, which may refer
-/// to those secrets.
+/// The settings that a node needs to fetch secrets from Azure Key Vault. They are read before the
+/// rest of the node's file, which may refer to those secrets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyVaultAccess {
     pub config: KeyVaultConfig,

@@ -1,15 +1,18 @@
-//! The Kubernetes settings: access to the API server, the pods of a Service as endpoints, and which Kubernetes objects a node serves.
+//! The Kubernetes settings: access to the API server, the pods of a Service as endpoints, and which
+//! Kubernetes objects a node serves.
 
 use crate::{Allowances, ListenerConfig, ListenerName};
 use serde::{Serialize, Serializer};
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc};
 
-/// The address of the Kubernetes API server, and the credentials with which the node authenticates to it.
+/// The address of the Kubernetes API server, and the credentials with which the node authenticates
+/// to it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
 pub struct KubernetesConfig {
     /// The URL of the API server, such as `https://10.0.0.1:443`.
     pub server: Arc<str>,
-    /// The file with the service account token with which the node authenticates to the Kubernetes API server.
+    /// The file with the service account token with which the node authenticates to the Kubernetes
+    /// API server.
     pub token: PathBuf,
     /// PEM file with the CA of the API server.
     pub ca: PathBuf,
@@ -60,7 +63,8 @@ pub struct PodEndpoints {
 }
 
 impl PodEndpoints {
-    /// Creates the endpoints for the pods of a Service, with the default weight, priority, region and zone.
+    /// Creates the endpoints for the pods of a Service, with the default weight, priority, region
+    /// and zone.
     pub fn new(service: KubernetesService, port: KubernetesServicePort, tls: bool) -> Self {
         Self {
             service,
@@ -75,7 +79,8 @@ impl PodEndpoints {
     }
 }
 
-/// The name prefix of the routes, services, limits, providers and listeners that come from Kubernetes objects.
+/// The name prefix of the routes, services, limits, providers and listeners that come from
+/// Kubernetes objects.
 pub const OBJECT_PREFIX: &str = "k8s.";
 
 /// Which Kubernetes objects a node serves, and what they may do.
@@ -89,14 +94,15 @@ pub struct ObjectSettings {
     pub secret_namespaces: Vec<Arc<str>>,
     /// The maximum number of routes of one namespace.
     pub namespace_routes: usize,
-    /// The files, environment variables and other resources of the node that `[[config.allow]]` lets Kubernetes objects use.
+    /// The files, environment variables and other resources of the node that `[[config.allow]]`
+    /// lets Kubernetes objects use.
     #[serde(skip)]
     pub allowances: Arc<Allowances>,
 }
 
 impl ObjectSettings {
-    /// Returns the namespace of shoal's pods, taken from the Services that the settings name for Gateways or Ingresses. `None` if they name
-    /// none.
+    /// Returns the namespace of shoal's pods, taken from the Services that the settings name for
+    /// Gateways or Ingresses. `None` if they name none.
     pub fn own_namespace(&self) -> Option<&Arc<str>> {
         let of_ingresses = || {
             self.ingress
@@ -117,8 +123,8 @@ pub struct GatewayApiSettings {
     pub class: Arc<str>,
     /// The namespaces in which Gateways are served. Empty means all.
     pub namespaces: Vec<Arc<str>>,
-    /// The template for the listeners of Kubernetes Gateways. Its bind addresses have the first port of the range that is reserved for
-    /// these listeners.
+    /// The template for the listeners of Kubernetes Gateways. Its bind addresses have the first
+    /// port of the range that is reserved for these listeners.
     pub listener: ListenerConfig,
     /// The namespace in which the Services for Gateways are created.
     pub service_namespace: Arc<str>,
@@ -132,7 +138,8 @@ impl GatewayApiSettings {
     /// The number of consecutive ports reserved for the listeners of Gateways.
     pub const PORTS: u16 = 1_000;
 
-    /// Returns the controller name. Each class has its own, so that two installations leave each other's status entries alone.
+    /// Returns the controller name. Each class has its own, so that two installations leave each
+    /// other's status entries alone.
     pub fn controller(&self) -> String {
         format!("shoal/{}", self.class)
     }

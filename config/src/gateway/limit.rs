@@ -14,14 +14,16 @@ pub struct Limit {
     pub rate: Rate,
     /// How many requests may pass at once. At least 1.
     pub burst: u64,
-    /// If set, requests are counted per calendar window. `rate` and `burst` then describe the longest such window.
+    /// If set, requests are counted per calendar window. `rate` and `burst` then describe the
+    /// longest such window.
     pub quota: Option<Quota>,
-    /// If set, this is a concurrency limit with this maximum of requests in flight. `burst` then has the same number, and `rate` has no
-    /// meaning.
+    /// If set, this is a concurrency limit with this maximum of requests in flight. `burst` then
+    /// has the same number, and `rate` has no meaning.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub concurrent: Option<u64>,
-    /// Whether, for a concurrency limit, each node admits only as many requests at once as the cluster has granted to it. Meant for work
-    /// that can wait for a grant, such as queue deliveries.
+    /// Whether, for a concurrency limit, each node admits only as many requests at once as the
+    /// cluster has granted to it. Meant for work that can wait for a grant, such as queue
+    /// deliveries.
     #[serde(skip)]
     pub is_exact: bool,
     /// Time zone in which the windows of the quota begin.
@@ -29,11 +31,12 @@ pub struct Limit {
     pub key: Vec<KeyPart>,
     /// If set, only callers with this plan are limited.
     pub plan: Option<Arc<str>>,
-    /// The condition under which the limit applies. If set, requests for which it is false are not limited.
+    /// The condition under which the limit applies. If set, requests for which it is false are not
+    /// limited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub when: Option<Arc<Expression>>,
-    /// A name, or a name prefix followed by `*`, of other limits. Such a limit replaces this one for the requests that meet its `when`
-    /// condition.
+    /// A name, or a name prefix followed by `*`, of other limits. Such a limit replaces this one
+    /// for the requests that meet its `when` condition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub yields_to: Option<Arc<str>>,
     pub mode: LimitMode,
@@ -43,15 +46,17 @@ pub struct Limit {
     /// The settings of a strict limit. `None` if each node decides by itself, without waiting.
     pub strict: Option<StrictMode>,
     pub partitioned: PartitionPolicy,
-    /// If set, the limit counts the matching descriptors in calls of Envoy's rate limit filter, and `key` is empty.
+    /// If set, the limit counts the matching descriptors in calls of Envoy's rate limit filter, and
+    /// `key` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub envoy: Option<Arc<EnvoyMatch>>,
     pub place: SourceLocation,
 }
 
 impl Limit {
-    /// Whether the limit `other` replaces this one for requests that meet its `when` condition. Both must be defined in the same file, so
-    /// that the author of another file cannot override this limit.
+    /// Whether the limit `other` replaces this one for requests that meet its `when` condition.
+    /// Both must be defined in the same file, so that the author of another file cannot override
+    /// this limit.
     pub fn is_replaced_by(&self, other: &Self) -> bool {
         let name = other.name.as_str();
         let names = |pattern: &Arc<str>| {
@@ -94,8 +99,8 @@ impl Limit {
         self.quota.is_none() && self.concurrent.is_none()
     }
 
-    /// Returns the verdict of a limit that always allows or denies. Such a limit counts nothing, and its `rate` and `burst` have no
-    /// meaning.
+    /// Returns the verdict of a limit that always allows or denies. Such a limit counts nothing,
+    /// and its `rate` and `burst` have no meaning.
     pub fn fixed_verdict(&self) -> Option<FixedVerdict> {
         self.envoy.as_ref()?.verdict
     }
@@ -122,11 +127,13 @@ pub enum LimitBackend {
     Redis,
 }
 
-/// The settings of a strict limit: one node decides about all requests for a value of the key, and other nodes ask it for each request.
+/// The settings of a strict limit: one node decides about all requests for a value of the key, and
+/// other nodes ask it for each request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct StrictMode {
     pub within: StrictScope,
-    /// The longest time that a request waits for the node that decides whether the strict limit admits it.
+    /// The longest time that a request waits for the node that decides whether the strict limit
+    /// admits it.
     #[serde(serialize_with = "super::serialize_duration")]
     pub wait: Duration,
 }
@@ -145,13 +152,15 @@ pub enum StrictScope {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PartitionPolicy {
-    /// During a network partition, each node admits its share of the limit. The share grows once the unreachable nodes count as dead.
+    /// During a network partition, each node admits its share of the limit. The share grows once
+    /// the unreachable nodes count as dead.
     Share,
     /// Each node admits only its share of the limit, however long the partition lasts.
     Keep,
     /// During a network partition, each node admits the whole limit.
     Local,
-    /// Nodes that a network partition cuts off from the deciding node admit no requests. For strict limits only.
+    /// Nodes that a network partition cuts off from the deciding node admit no requests. For strict
+    /// limits only.
     Deny,
 }
 

@@ -24,11 +24,14 @@ pub struct ListenerConfig {
     /// Whether this listener answers the calls of Envoy's rate limit filter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub serve_envoy_ratelimit: bool,
-    /// Whether this listener serves the OAuth token endpoint, at which clients and users get access tokens from shoal.
+    /// Whether this listener serves the OAuth token endpoint, at which clients and users get access
+    /// tokens from shoal.
     pub serve_auth: bool,
-    /// Whether this listener serves the keys that verify tokens of the cluster. `serve_auth` includes it.
+    /// Whether this listener serves the keys that verify tokens of the cluster. `serve_auth`
+    /// includes it.
     pub serve_jwks: bool,
-    /// The sorted host names for which this listener answers ACME challenges. They include the ACME names of all listeners.
+    /// The sorted host names for which this listener answers ACME challenges. They include the ACME
+    /// names of all listeners.
     #[serde(skip)]
     pub challenged_names: Option<Arc<[Arc<str>]>>,
     /// If set, http requests are redirected to https.
@@ -36,11 +39,12 @@ pub struct ListenerConfig {
     pub underscores_in_headers: UnderscoreRule,
     pub max_connections: usize,
     pub bounds: ListenerBounds,
-    /// The listener's settings for `transparent` routes, derived from which keys are written. Not serialized, so that nodes of earlier
-    /// releases compute the same revision.
+    /// The listener's settings for `transparent` routes, derived from which keys are written. Not
+    /// serialized, so that nodes of earlier releases compute the same revision.
     #[serde(skip)]
     pub transparent: TransparentListener,
-    /// The port that callers see, if the listener belongs to a Kubernetes Gateway. Such a listener serves only the routes that name it.
+    /// The port that callers see, if the listener belongs to a Kubernetes Gateway. Such a listener
+    /// serves only the routes that name it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway_port: Option<u16>,
     pub place: SourceLocation,
@@ -63,14 +67,15 @@ impl Default for HttpsRedirect {
     }
 }
 
-/// What happens to request headers whose name contains an underscore. CGI and similar interfaces cannot distinguish it from a hyphen.
+/// What happens to request headers whose name contains an underscore. CGI and similar interfaces
+/// cannot distinguish it from a hyphen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UnderscoreRule {
     /// A request header with an underscore in its name is removed, as nginx does.
     Drop,
-    /// A request header with an underscore in its name is passed on, unless it imitates a header that only shoal may set, as
-    /// `X_Forwarded_For` does.
+    /// A request header with an underscore in its name is passed on, unless it imitates a header
+    /// that only shoal may set, as `X_Forwarded_For` does.
     Keep,
     /// A request with an underscore in a header name is refused with 400.
     Reject,
@@ -95,7 +100,8 @@ pub struct ListenerBounds {
     /// Time without progress in sending a response after which the connection is closed.
     #[serde(serialize_with = "serialize_duration")]
     pub write_stall: Duration,
-    /// How long a response may take to begin, or pause, once a caller of HTTP/1 has closed its sending side.
+    /// How long a response may take to begin, or pause, once a caller of HTTP/1 has closed its
+    /// sending side.
     #[serde(
         serialize_with = "serialize_duration",
         skip_serializing_if = "is_default_half_closed"
@@ -105,7 +111,8 @@ pub struct ListenerBounds {
     pub tls_handshake: Duration,
     pub requests_per_connection: u64,
     pub h2_streams: u32,
-    /// Control frames within ten seconds without a completed stream after which an HTTP/2 connection is closed.
+    /// Control frames within ten seconds without a completed stream after which an HTTP/2
+    /// connection is closed.
     pub h2_control_frames: u32,
 }
 
@@ -115,7 +122,8 @@ fn is_default_half_closed(bound: &Duration) -> bool {
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ListenerTls {
-    /// The listener's certificates. The first is used for callers that send no server name or an unknown one.
+    /// The listener's certificates. The first is used for callers that send no server name or an
+    /// unknown one.
     pub certificates: Vec<CertificateFiles>,
     /// Names whose certificates are ordered by ACME.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -154,12 +162,12 @@ impl ListenerTls {
     }
 }
 
-/// Certificates chosen by the host that their Kubernetes object names. The names in a certificate do not count, or a tenant could take
-/// another's host.
+/// Certificates chosen by the host that their Kubernetes object names. The names in a certificate
+/// do not count, or a tenant could take another's host.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct HostCertificates {
-    /// The certificate files of each host. TLS handshakes for a host without any are refused. A given file path always has the same
-    /// content.
+    /// The certificate files of each host. TLS handshakes for a host without any are refused. A
+    /// given file path always has the same content.
     pub hosts: Vec<(HostPattern, Vec<CertificateFiles>)>,
     /// Whether a connection for one of these hosts may carry requests for another.
     pub share_connections: bool,
@@ -186,8 +194,9 @@ pub enum ClientAuth {
     Required,
 }
 
-/// Returns whether two sockets cannot be bound to these addresses at the same time. An unspecified address includes all addresses of its
-/// family. Port 0 never conflicts, because the system picks a free port.
+/// Returns whether two sockets cannot be bound to these addresses at the same time. An unspecified
+/// address includes all addresses of its family. Port 0 never conflicts, because the system picks a
+/// free port.
 pub fn is_bind_conflict(a: SocketAddr, b: SocketAddr) -> bool {
     let family = a.is_ipv4() == b.is_ipv4();
     let includes = a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified();
@@ -260,7 +269,8 @@ impl CipherSuite {
         }
     }
 
-    /// Whether `name` is the suite's IANA or OpenSSL name. Go, and so Traefik, also names the ChaCha20 suites without their hash.
+    /// Whether `name` is the suite's IANA or OpenSSL name. Go, and so Traefik, also names the
+    /// ChaCha20 suites without their hash.
     pub(crate) fn has_name(&self, name: &str) -> bool {
         let of_go = self
             .iana_name

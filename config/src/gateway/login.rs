@@ -1,4 +1,5 @@
-//! The settings for browser login with OpenID Connect, and the token claims that a session has to store because a route reads them.
+//! The settings for browser login with OpenID Connect, and the token claims that a session has to
+//! store because a route reads them.
 
 use crate::{
     ACCOUNT_NAME_CLAIMS, AuthMethod, AuthProvider, EntraCloud, ExternalAuthProtocol, HostPattern,
@@ -14,7 +15,8 @@ pub const LOGIN_COOKIE_PREFIX: &str = "shoal-login-";
 /// The maximum lifetime of a session. The revocation of a session is kept no longer.
 pub const SESSION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The placeholder in a parameter of the issuer's logout URL that is replaced by the URL of shoal's `done` page, which follows a logout.
+/// The placeholder in a parameter of the issuer's logout URL that is replaced by the URL of shoal's
+/// `done` page, which follows a logout.
 pub const DONE_PLACEHOLDER: &str = "{done}";
 
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -22,7 +24,8 @@ pub struct LoginPolicy {
     pub issuer: Arc<str>,
     #[serde(flatten)]
     pub client: ClientRegistration,
-    /// The URL of the issuer's OpenID discovery document. `None` means the standard path below `issuer`.
+    /// The URL of the issuer's OpenID discovery document. `None` means the standard path below
+    /// `issuer`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub discovery: Option<Arc<str>>,
     #[serde(skip_serializing_if = "LogoutPolicy::is_default")]
@@ -33,10 +36,12 @@ pub struct LoginPolicy {
     pub parameters: BTreeMap<Arc<str>, Arc<str>>,
     #[serde(serialize_with = "super::serialize_duration")]
     pub session: Duration,
-    /// The path prefix of the browser login's own paths, such as `callback` and `logout`, without a trailing slash.
+    /// The path prefix of the browser login's own paths, such as `callback` and `logout`, without a
+    /// trailing slash.
     pub path: Arc<str>,
     pub asks_userinfo: bool,
-    /// The policy that verifies ID tokens and logout tokens. Its `forward` applies to the access token.
+    /// The policy that verifies ID tokens and logout tokens. Its `forward` applies to the access
+    /// token.
     pub tokens: Arc<TokenPolicy>,
 }
 
@@ -53,7 +58,8 @@ pub struct ClientRegistration {
     pub secret_in: Option<SecretPlace>,
 }
 
-/// A signed token by which the application proves itself in place of a secret (RFC 7523, section 2.2).
+/// A signed token by which the application proves itself in place of a secret (RFC 7523, section
+/// 2.2).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClientAssertion {
@@ -68,7 +74,8 @@ pub enum ClientAssertion {
     },
 }
 
-/// The settings for logging a browser out at the OpenID Connect issuer, and for where it ends up afterwards.
+/// The settings for logging a browser out at the OpenID Connect issuer, and for where it ends up
+/// afterwards.
 #[derive(Clone, PartialEq, Default, Debug, Serialize)]
 pub struct LogoutPolicy {
     /// The issuer's logout URL. `None` means the one in the issuer's configuration.
@@ -89,7 +96,8 @@ pub fn issuer_host(issuer: &str) -> &str {
     issuer.split('/').nth(2).unwrap_or_default()
 }
 
-/// Returns the Azure cloud and the tenant in the URL of an Entra ID issuer, or `None` for any other issuer.
+/// Returns the Azure cloud and the tenant in the URL of an Entra ID issuer, or `None` for any other
+/// issuer.
 pub fn entra_tenant(issuer: &str) -> Option<(EntraCloud, &str)> {
     let mut parts = issuer.strip_prefix("https://")?.split('/');
     let host = parts.next()?;
@@ -100,7 +108,8 @@ pub fn entra_tenant(issuer: &str) -> Option<(EntraCloud, &str)> {
         .zip(parts.next())
 }
 
-/// A token claim that the configuration reads: either its whole value, or only whether it contains one specific value.
+/// A token claim that the configuration reads: either its whole value, or only whether it contains
+/// one specific value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ClaimUse<'a> {
     pub name: &'a str,
@@ -123,7 +132,8 @@ impl LoginPolicy {
             || issuer_host(&self.issuer).ends_with(".ciamlogin.com")
     }
 
-    /// The `prompt` with which the issuer lets a person choose another account. Not all issuers take `select_account`.
+    /// The `prompt` with which the issuer lets a person choose another account. Not all issuers
+    /// take `select_account`.
     pub fn prompt_for_other_account(&self) -> &'static str {
         let asks_consent = self
             .parameters
@@ -138,7 +148,8 @@ impl LoginPolicy {
         }
     }
 
-    /// Returns the token claims that a login session has to hold because requests to `route` may read them. A claim may occur twice.
+    /// Returns the token claims that a login session has to hold because requests to `route` may
+    /// read them. A claim may occur twice.
     pub fn claims_for<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = ClaimUse<'a>> {
         let names = &self.tokens.claims;
         let roles = names.roles.as_deref().unwrap_or("roles");
@@ -217,12 +228,14 @@ impl HostPattern {
         }
     }
 
-    /// Returns a host that the pattern matches, with `label` for its wildcard. `None` for the pattern that matches any host.
+    /// Returns a host that the pattern matches, with `label` for its wildcard. `None` for the
+    /// pattern that matches any host.
     pub fn example(&self, label: &str) -> Option<String> {
         Some(self.to_string().replace('*', label)).filter(|host| !host.is_empty())
     }
 
-    /// Returns the precedence of a host pattern. Among patterns that match one host, the greatest wins.
+    /// Returns the precedence of a host pattern. Among patterns that match one host, the greatest
+    /// wins.
     pub fn specificity(&self) -> (u8, usize) {
         match self {
             Self::Any => (0, 0),

@@ -21,11 +21,13 @@ pub struct NodeConfig {
     pub memory: Option<ByteSize>,
     pub upload_dir: PathBuf,
     pub upload_space: ByteSize,
-    /// Whether the node sheds load while its worker threads cannot keep up, by refusing the least important requests.
+    /// Whether the node sheds load while its worker threads cannot keep up, by refusing the least
+    /// important requests.
     pub overload: bool,
     /// Networks whose `X-Forwarded-*`, `Forwarded` and PROXY headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
-    /// The headers in which trusted proxies name the caller's address. Empty means `X-Forwarded-For` or `Forwarded`.
+    /// The headers in which trusted proxies name the caller's address. Empty means
+    /// `X-Forwarded-For` or `Forwarded`.
     #[serde(
         serialize_with = "super::header_names",
         skip_serializing_if = "Vec::is_empty"
@@ -42,8 +44,9 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Returns the node's zone name as it is announced to other nodes. Gossip carries only DNS labels with dots between them, so `-`
-    /// replaces the characters that are invalid there. The zones of endpoints are compared with the unchanged `zone`.
+    /// Returns the node's zone name as it is announced to other nodes. Gossip carries only DNS
+    /// labels with dots between them, so `-` replaces the characters that are invalid there. The
+    /// zones of endpoints are compared with the unchanged `zone`.
     pub fn announced_zone(&self) -> Arc<str> {
         let zone = self.zone.replace('_', "-");
         let has_bad_label = ["..", ".-", "-."].iter().any(|pair| zone.contains(pair));

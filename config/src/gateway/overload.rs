@@ -1,4 +1,5 @@
-//! The load shedding settings: when a service counts as overloaded, and which requests are refused first.
+//! The load shedding settings: when a service counts as overloaded, and which requests are refused
+//! first.
 
 use super::serialize_duration_or_none;
 use crate::LimitMode;
@@ -9,12 +10,14 @@ use strum::{EnumCount, IntoStaticStr, VariantArray};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct OverloadPolicy {
     pub mode: LimitMode,
-    /// The acceptable mean time to the response headers. Up to this latency, the service never counts as overloaded.
+    /// The acceptable mean time to the response headers. Up to this latency, the service never
+    /// counts as overloaded.
     #[serde(serialize_with = "serialize_duration_or_none")]
     pub latency: Option<Duration>,
 }
 
-/// The importance of a request under overload. The variants are ordered from the least important, which is refused first.
+/// The importance of a request under overload. The variants are ordered from the least important,
+/// which is refused first.
 #[derive(
     Clone,
     Copy,
@@ -49,7 +52,8 @@ impl Importance {
 /// How important the requests of a route are.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct RouteImportance {
-    /// The importance of requests under overload, for callers that have no plan or one that is not in `plans`.
+    /// The importance of requests under overload, for callers that have no plan or one that is not
+    /// in `plans`.
     pub default: Importance,
     pub plans: BTreeMap<Arc<str>, Importance>,
 }

@@ -1,4 +1,5 @@
-//! The settings of external processors: services run by the operator that inspect requests, and may refuse or change them.
+//! The settings of external processors: services run by the operator that inspect requests, and may
+//! refuse or change them.
 
 use crate::{LimitMode, Route, SourceLocation};
 use serde::Serialize;
@@ -14,7 +15,8 @@ pub struct ProcessorConfig {
     /// The timeout for each response of the processor.
     #[serde(serialize_with = "super::serialize_duration")]
     pub timeout: Duration,
-    /// The longest timeout that the processor may ask for in place of `timeout`. Zero if it may not ask.
+    /// The longest timeout that the processor may ask for in place of `timeout`. Zero if it may not
+    /// ask.
     #[serde(
         serialize_with = "super::serialize_duration",
         skip_serializing_if = "Duration::is_zero"

@@ -10,13 +10,14 @@ use serde::{Serialize, Serializer};
 use std::{sync::Arc, time::Duration};
 use strum::{EnumString, IntoStaticStr, VariantNames};
 
-/// A queue, and the internal route by which its messages are delivered. No request of a caller matches that route.
+/// A queue, and the internal route by which its messages are delivered. No request of a caller
+/// matches that route.
 #[derive(Clone, Debug)]
 pub struct QueueWithRoute {
     pub config: Arc<QueueConfig>,
     pub route: Arc<Route>,
-    /// A placeholder service for the routes that fill a queue without `deliver`. It has no endpoints, and is not among the gateway's
-    /// services.
+    /// A placeholder service for the routes that fill a queue without `deliver`. It has no
+    /// endpoints, and is not among the gateway's services.
     pub unserved: Option<Arc<ServiceConfig>>,
 }
 
@@ -25,7 +26,8 @@ pub struct QueueConfig {
     pub name: Arc<str>,
     #[serde(flatten)]
     pub store: QueueStore,
-    /// How long a caller waits for the disk or the broker to confirm that its request is stored in the queue.
+    /// How long a caller waits for the disk or the broker to confirm that its request is stored in
+    /// the queue.
     #[serde(serialize_with = "serialize_duration")]
     pub wait: Duration,
     /// The queue's signing secrets. The first one signs the messages that are stored in a broker.
@@ -69,8 +71,8 @@ pub struct AmqpQueue {
     pub address: Arc<str>,
     pub virtual_host: Option<Arc<str>>,
     pub sign_in: AmqpSignIn,
-    /// The files that the broker settings name and that are bundled in a cluster-stored configuration document. They are read for each
-    /// connection.
+    /// The files that the broker settings name and that are bundled in a cluster-stored
+    /// configuration document. They are read for each connection.
     #[serde(skip)]
     pub carried: CarriedFiles,
 }
@@ -97,7 +99,8 @@ pub struct QueueDelivery {
     pub at_once: u64,
     pub rate: Option<Rate>,
     pub attempts: u32,
-    /// The response statuses that use up one of a queued message's delivery attempts. `None` means the default ones.
+    /// The response statuses that use up one of a queued message's delivery attempts. `None` means
+    /// the default ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub statuses: Option<Vec<u16>>,
     /// The minimum delay before the second delivery attempt.
@@ -109,13 +112,15 @@ pub struct QueueDelivery {
     pub path: Arc<str>,
 }
 
-/// How a route stores requests in a queue, from its `enqueue` key. Unless the route names a service, it uses that of the queue.
+/// How a route stores requests in a queue, from its `enqueue` key. Unless the route names a
+/// service, it uses that of the queue.
 #[derive(Clone, Debug, Serialize)]
 pub struct Enqueue {
     #[serde(serialize_with = "queue_name")]
     pub queue: Arc<QueueConfig>,
     pub group: Option<KeyPart>,
-    /// The part of a request that is its idempotency key. Without this and `id_in_body`, the `Idempotency-Key` of known callers is used.
+    /// The part of a request that is its idempotency key. Without this and `id_in_body`, the
+    /// `Idempotency-Key` of known callers is used.
     pub id: Option<KeyPart>,
     /// The dotted path of the JSON field that holds the idempotency key.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -126,7 +131,8 @@ pub struct Enqueue {
     pub headers: Vec<HeaderName>,
     /// Whether only requests with `Prefer: respond-async` are stored in the queue.
     pub is_on_request: bool,
-    /// The path prefix at which callers look up the status of their queued requests, if the route offers that.
+    /// The path prefix at which callers look up the status of their queued requests, if the route
+    /// offers that.
     pub status_path: Option<Arc<str>>,
 }
 
@@ -161,11 +167,12 @@ impl QueueConfig {
 }
 
 impl Enqueue {
-    /// The name of the capture for the last segment of the path at which a caller looks up the status of its queued request.
+    /// The name of the capture for the last segment of the path at which a caller looks up the
+    /// status of its queued request.
     pub const TICKET: &str = "ticket";
 
-    /// Whether a header carries a credential and is therefore never stored with a queued request, whichever authentication providers the
-    /// route has.
+    /// Whether a header carries a credential and is therefore never stored with a queued request,
+    /// whichever authentication providers the route has.
     pub fn is_credential(name: &HeaderName) -> bool {
         [
             header::AUTHORIZATION,

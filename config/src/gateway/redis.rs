@@ -4,7 +4,8 @@ use crate::{ClientCertificateFiles, Secret, UpstreamCredentials};
 use serde::{Serialize, Serializer};
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
-/// The settings for connecting to Redis, which can hold the counters of limits. A request waits for Redis at most `wait`.
+/// The settings for connecting to Redis, which can hold the counters of limits. A request waits for
+/// Redis at most `wait`.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct RedisConfig {
     /// The Redis servers, tried in this order until one answers.
@@ -15,8 +16,8 @@ pub struct RedisConfig {
     pub tls: bool,
     /// PEM file with the trusted CAs; `None` means those of the system.
     pub ca: Option<PathBuf>,
-    /// The files that the Redis settings name and that are bundled in a cluster-stored configuration document. They are read for each
-    /// connection.
+    /// The files that the Redis settings name and that are bundled in a cluster-stored
+    /// configuration document. They are read for each connection.
     #[serde(skip)]
     pub carried: crate::CarriedFiles,
     /// Client certificate for servers that ask for one.
@@ -24,7 +25,8 @@ pub struct RedisConfig {
     pub user: Option<Arc<str>>,
     #[serde(skip)]
     pub password: Option<Secret>,
-    /// Credentials with which the node fetches access tokens. It sends these tokens to Redis in place of `password`.
+    /// Credentials with which the node fetches access tokens. It sends these tokens to Redis in
+    /// place of `password`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<UpstreamCredentials>,
     /// Prefix of all keys in Redis.

@@ -36,39 +36,45 @@ use ipnet::{IpNet, Ipv6Net};
 use serde::Serialize;
 use std::{net::Ipv6Addr, sync::Arc, time::Duration};
 
-/// A route with its match, action and policies. One that is written with several matches becomes one `Route` for each. These follow each
-/// other and have the same id, and so the same metrics and inline limits.
+/// A route with its match, action and policies. One that is written with several matches becomes
+/// one `Route` for each. These follow each other and have the same id, and so the same metrics and
+/// inline limits.
 ///
-/// Large settings that few routes have are behind pointers, because there may be ten thousand routes.
+/// Large settings that few routes have are behind pointers, because there may be ten thousand
+/// routes.
 #[derive(Clone, Debug)]
 pub struct Route {
     pub id: RouteId,
-    /// The route's number, unique in its [`RoutingTable`](crate::RoutingTable). It stays the same while other routes come and go.
+    /// The route's number, unique in its [`RoutingTable`](crate::RoutingTable). It stays the same
+    /// while other routes come and go.
     pub index: usize,
     /// Identifies the build that made this route, for [`is_copy_of`](Self::is_copy_of).
     pub build: RouteBuild,
     pub matcher: Arc<RouteMatcher>,
     pub action: RouteAction,
-    /// The directory from which the route serves static files. If the route also has a service, requests that match no file are forwarded.
+    /// The directory from which the route serves static files. If the route also has a service,
+    /// requests that match no file are forwarded.
     pub files: Option<Arc<FileDirectory>>,
     pub errors: Option<Arc<ErrorPages>>,
-    /// The API versions of this route. If set, a request is handled by the route of its API version instead of this one.
+    /// The API versions of this route. If set, a request is handled by the route of its API version
+    /// instead of this one.
     pub versions: Option<Box<RouteVersions>>,
-    /// The routes for the operations of this route's OpenAPI document. If set, a request is handled by the route of its operation instead
-    /// of this one.
+    /// The routes for the operations of this route's OpenAPI document. If set, a request is handled
+    /// by the route of its operation instead of this one.
     pub operations: Option<Box<RouteOperations>>,
     pub operation: Option<Box<RouteOperation>>,
     pub validate: Option<Arc<BodyValidation>>,
     /// If set, requests are stored in a queue instead of being forwarded.
     pub enqueue: Option<Arc<Enqueue>>,
-    /// The headers that tell callers about their API version, such as `Sunset`, on every response including errors. `Link` and `Vary` are
-    /// added to existing values.
+    /// The headers that tell callers about their API version, such as `Sunset`, on every response
+    /// including errors. `Link` and `Vary` are added to existing values.
     pub announcements: Box<[(HeaderName, HeaderValue)]>,
     /// The limits that a request must pass, in the order in which they are checked.
     pub limits: Box<[Arc<Limit>]>,
     /// Tokens that a request takes from each limit. At least 1.
     pub cost: u64,
-    /// If set, responses report the cost of their request, and the limits listed here are charged that cost instead of the fixed `cost`.
+    /// If set, responses report the cost of their request, and the limits listed here are charged
+    /// that cost instead of the fixed `cost`.
     pub reported_cost: Option<Arc<ReportedCost>>,
     /// Headers that tell callers their limits.
     pub limit_headers: Box<[LimitHeaderFormat]>,
@@ -78,7 +84,8 @@ pub struct Route {
     pub providers: Box<[Arc<AuthProvider>]>,
     /// How many of the route's authentication providers must accept the caller.
     pub auth_rule: AuthRule,
-    /// The scopes, roles and token claims that a caller must have, and the networks that are exempt from authentication.
+    /// The scopes, roles and token claims that a caller must have, and the networks that are exempt
+    /// from authentication.
     pub access: Arc<AccessRules>,
     pub rules: Option<Arc<RouteRules>>,
     /// Web pages that may call the route. If `None`, the endpoints answer preflight requests.
@@ -89,16 +96,19 @@ pub struct Route {
     pub compress: bool,
     /// How the route caches responses. `None` if it caches none.
     pub cache: Option<Arc<CachePolicy>>,
-    /// The cache tags that a write request on this route purges, which removes the cached responses with these tags.
+    /// The cache tags that a write request on this route purges, which removes the cached responses
+    /// with these tags.
     pub purge: Box<[ValueTemplate]>,
     /// Whether POST requests on this route only read, and so purge nothing from the cache.
     pub read_only_post: bool,
-    /// Whether the route passes requests on as they are sent, with relaxed limits and timeouts. This only changes the defaults of other
-    /// settings. The other fields already have those defaults, except for `deadlines`.
+    /// Whether the route passes requests on as they are sent, with relaxed limits and timeouts.
+    /// This only changes the defaults of other settings. The other fields already have those
+    /// defaults, except for `deadlines`.
     pub transparent: bool,
     /// The maximum size of a request body. `None` is unlimited.
     pub max_body: Option<ByteSize>,
-    /// Whether the route or `[defaults]` sets `max_body` explicitly. The default limit does not apply to client-streaming gRPC calls.
+    /// Whether the route or `[defaults]` sets `max_body` explicitly. The default limit does not
+    /// apply to client-streaming gRPC calls.
     pub is_max_body_written: bool,
     /// The route's timeouts. `None` means those of the service.
     pub deadlines: Option<Box<Deadlines>>,
@@ -111,7 +121,8 @@ pub struct Route {
     pub double_slash: bool,
     /// Whether double escapes such as `%252F` are passed on; otherwise the request is refused.
     pub double_escape: bool,
-    /// Whether a route with `transparent` refuses a path that, in any way an endpoint may interpret it, leads above the root.
+    /// Whether a route with `transparent` refuses a path that, in any way an endpoint may interpret
+    /// it, leads above the root.
     pub refuses_above_root: bool,
     pub buffers_uploads: bool,
     /// Whether upgrades are allowed: to a WebSocket, and with `transparent` to other protocols.
@@ -121,23 +132,27 @@ pub struct Route {
     pub place: SourceLocation,
 }
 
-/// Identifies one construction of a route from its configuration. Clones share it, which shows that a route was reused and not rebuilt.
+/// Identifies one construction of a route from its configuration. Clones share it, which shows that
+/// a route was reused and not rebuilt.
 #[derive(Clone, Debug, Default)]
 pub struct RouteBuild(Arc<()>);
 
 impl Route {
-    /// Whether this route is a copy of `other` that a new configuration reused without building it again. They may then differ only in
-    /// their `index`, in the source locations of what they refer to, and in the endpoints of their services.
+    /// Whether this route is a copy of `other` that a new configuration reused without building it
+    /// again. They may then differ only in their `index`, in the source locations of what they
+    /// refer to, and in the endpoints of their services.
     pub fn is_copy_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.build.0, &other.build.0)
     }
 
-    /// Whether shoal generated this route to tell callers the status of their queued messages. No written id has a colon.
+    /// Whether shoal generated this route to tell callers the status of their queued messages. No
+    /// written id has a colon.
     pub(crate) fn is_status_route(&self) -> bool {
         self.enqueue.is_some() && self.id.as_str().ends_with(":status")
     }
 
-    /// Returns the route's id without its number, if the id is derived from the match and numbered because another route has it.
+    /// Returns the route's id without its number, if the id is derived from the match and numbered
+    /// because another route has it.
     pub(crate) fn numbered_id_base(&self) -> Option<&str> {
         let (base, number) = self.id.as_str().rsplit_once('-')?;
         (number.bytes().all(|byte| byte.is_ascii_digit())
@@ -150,7 +165,8 @@ impl Route {
         matches!(self.action, RouteAction::Files)
     }
 
-    /// Whether the route forwards to a service or serves files, as opposed to only redirecting or giving a fixed response.
+    /// Whether the route forwards to a service or serves files, as opposed to only redirecting or
+    /// giving a fixed response.
     pub(crate) fn has_content(&self) -> bool {
         matches!(self.action, RouteAction::Forward(_)) || self.files.is_some()
     }
@@ -183,8 +199,9 @@ impl Route {
         self.rules.as_ref().is_none_or(|rules| !rules.is_unlogged)
     }
 
-    /// Returns the CEL expressions that compute values of headers and query parameters, each with the route key that contains it: `request`
-    /// or `response`. Those of the route's fallbacks are among them.
+    /// Returns the CEL expressions that compute values of headers and query parameters, each with
+    /// the route key that contains it: `request` or `response`. Those of the route's fallbacks are
+    /// among them.
     pub fn computed_values(&self) -> impl Iterator<Item = (&'static str, &Arc<Expression>)> {
         let requests = || {
             [&*self.request]
@@ -222,8 +239,9 @@ impl Route {
         })
     }
 
-    /// Whether the route may read or change this header of a request: it is named by the route, by `[defaults]`, or by a limit, service,
-    /// provider or API that the route uses. A route with versions names what any of them does.
+    /// Whether the route may read or change this header of a request: it is named by the route, by
+    /// `[defaults]`, or by a limit, service, provider or API that the route uses. A route with
+    /// versions names what any of them does.
     ///
     /// Names of response headers count, too. Ask once for each revision, not for each request.
     pub fn names_header(&self, name: &HeaderName) -> bool {
@@ -248,7 +266,8 @@ pub enum LimitHeaderFormat {
     /// `X-RateLimit-Limit`, `-Remaining` and `-Reset`, the last as Unix time.
     #[serde(rename = "x-ratelimit-epoch")]
     Epoch,
-    /// `RateLimit-Limit`, `-Remaining` and `-Reset`, and `X-RateLimit-Limit-Minute` and the like for each limit.
+    /// `RateLimit-Limit`, `-Remaining` and `-Reset`, and `X-RateLimit-Limit-Minute` and the like
+    /// for each limit.
     #[serde(rename = "kong")]
     Kong,
 }
@@ -264,22 +283,24 @@ pub struct RouteMatcher {
     pub methods: Vec<Method>,
     pub host: HostPattern,
     pub path: PathPattern,
-    /// Whether the path is matched without regard to ASCII case. `path_regex` is then case-insensitive too.
+    /// Whether the path is matched without regard to ASCII case. `path_regex` is then
+    /// case-insensitive too.
     pub ignores_case: bool,
     pub headers: Vec<(HeaderName, ValueMatch)>,
     pub query: Box<[(Arc<str>, ValueMatch)]>,
     /// A regular expression that must match the whole normalised path.
     pub path_regex: Option<Box<regex::Regex>>,
-    /// The higher number wins between equally specific routes. `None` counts as 0, but two routes without a priority are reported as
-    /// ambiguous.
+    /// The higher number wins between equally specific routes. `None` counts as 0, but two routes
+    /// without a priority are reported as ambiguous.
     pub priority: Option<i32>,
     /// Listeners that serve the route; empty means all.
     pub listeners: Vec<ListenerName>,
-    /// Hosts for which the route takes only http requests. Set for redirects that change only the scheme: they would redirect https
-    /// requests to themselves.
+    /// Hosts for which the route takes only http requests. Set for redirects that change only the
+    /// scheme: they would redirect https requests to themselves.
     pub http_only_hosts: Option<Box<HostPattern>>,
-    /// Whether the route is from an Ingress. As in ingress-nginx, a wildcard in its host then matches only one label, and conditions on
-    /// methods, headers and query parameters do not raise its precedence.
+    /// Whether the route is from an Ingress. As in ingress-nginx, a wildcard in its host then
+    /// matches only one label, and conditions on methods, headers and query parameters do not raise
+    /// its precedence.
     pub is_of_ingress: bool,
 }
 
@@ -291,7 +312,8 @@ pub struct MatchList {
 }
 
 impl RouteMatcher {
-    /// Returns the index of this matcher among the entries of its route's `match`. Route listings show only the entry with index 0.
+    /// Returns the index of this matcher among the entries of its route's `match`. Route listings
+    /// show only the entry with index 0.
     pub fn position(&self) -> usize {
         self.list.as_ref().map_or(0, |list| list.position)
     }
@@ -345,7 +367,8 @@ pub enum RouteAction {
 #[derive(Clone, Debug)]
 pub struct ForwardAction {
     pub split: Vec<(Arc<ServiceConfig>, u32)>,
-    /// Key by which callers stay on one service of the split. `None` chooses randomly for each request.
+    /// Key by which callers stay on one service of the split. `None` chooses randomly for each
+    /// request.
     pub sticky: Option<Arc<KeyPart>>,
 }
 
@@ -353,7 +376,8 @@ pub struct ForwardAction {
 pub struct RedirectAction {
     /// The status of the redirect: 301, 302, 303, 307 or 308.
     pub status: u16,
-    /// The scheme of the redirect's target. Here and in the other parts of the URL, `None` keeps that of the request.
+    /// The scheme of the redirect's target. Here and in the other parts of the URL, `None` keeps
+    /// that of the request.
     pub scheme: Option<Arc<str>>,
     pub host: Option<Arc<str>>,
     pub port: Option<u16>,
@@ -370,7 +394,8 @@ pub struct DirectResponse {
     pub template: Option<Arc<crate::BodyTemplate>>,
 }
 
-/// Text with captures of the route's path, such as `/v2/{name}`. Captures are percent-encoded again.
+/// Text with captures of the route's path, such as `/v2/{name}`. Captures are percent-encoded
+/// again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PathTemplate(pub Vec<PathTemplatePart>);
 
@@ -382,7 +407,8 @@ pub enum PathTemplatePart {
     Identity(ValueTemplatePart),
 }
 
-/// The networks that may call a route. `deny` overrides `allow`. An empty `allow` allows all networks.
+/// The networks that may call a route. `deny` overrides `allow`. An empty `allow` allows all
+/// networks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NetworkRules {
     pub allow: Vec<IpNet>,
@@ -390,12 +416,14 @@ pub struct NetworkRules {
 }
 
 impl NetworkRules {
-    /// Whether `allow` keeps the internet out. It does not if its networks add up to all of IPv4, or to all public addresses of IPv6.
+    /// Whether `allow` keeps the internet out. It does not if its networks add up to all of IPv4,
+    /// or to all public addresses of IPv6.
     pub fn is_restricted(&self) -> bool {
         Self::leave_out_internet(&self.allow)
     }
 
-    /// Whether `networks` cover neither all of IPv4 nor all public IPv6 addresses. False for an empty list.
+    /// Whether `networks` cover neither all of IPv4 nor all public IPv6 addresses. False for an
+    /// empty list.
     pub(crate) fn leave_out_internet(networks: &[IpNet]) -> bool {
         const PUBLIC_V6: IpNet = IpNet::V6(Ipv6Net::new_assert(
             Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0),
@@ -419,7 +447,8 @@ impl NetworkRules {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RequestRewrite {
     pub headers: HeaderEdits,
-    /// The only headers of the caller that pass, in lower case. A `*` at the end of a name stands for any rest.
+    /// The only headers of the caller that pass, in lower case. A `*` at the end of a name stands
+    /// for any rest.
     pub keep: Option<Vec<Arc<str>>>,
     pub method: Option<Method>,
     pub path: Option<PathRewrite>,
@@ -427,11 +456,13 @@ pub struct RequestRewrite {
     pub query_set: Vec<(Arc<str>, Arc<str>)>,
     /// Parameters whose value depends on the request.
     pub query_templates: Vec<(Arc<str>, ValueTemplate)>,
-    /// The names of the query parameters that are set from an environment variable. Their values are masked wherever they would be shown.
+    /// The names of the query parameters that are set from an environment variable. Their values
+    /// are masked wherever they would be shown.
     pub query_masked: Vec<Arc<str>>,
     /// The query parameters to remove. A trailing `*` matches any rest of a name.
     pub query_remove: Vec<Arc<str>>,
-    /// If set, the only query parameters of the caller that are kept. A trailing `*` matches any rest of a name.
+    /// If set, the only query parameters of the caller that are kept. A trailing `*` matches any
+    /// rest of a name.
     pub query_keep: Option<Vec<Arc<str>>>,
     pub body: Vec<BodyStep>,
 }
@@ -504,21 +535,22 @@ pub enum PathRewrite {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ResponseRewrite {
     pub headers: HeaderEdits,
-    /// Whether the edits in `headers` also apply to error responses that shoal itself generates. `None` if the configuration does not set
-    /// it.
+    /// Whether the edits in `headers` also apply to error responses that shoal itself generates.
+    /// `None` if the configuration does not set it.
     pub always: Option<bool>,
     pub body: Vec<BodyStep>,
     /// The maximum size of a response body that the steps in `body` read. `None` for the default.
     pub max_body: Option<ByteSize>,
     /// Header edits that are applied after `headers` if the status is below 400.
     pub on_success: Option<Box<HeaderEdits>>,
-    /// The response headers in which the endpoint's paths are rewritten to those that callers use. `None` if the configuration does not set
-    /// it.
+    /// The response headers in which the endpoint's paths are rewritten to those that callers use.
+    /// `None` if the configuration does not set it.
     pub links: Option<LinkRewrite>,
     pub cookies: Option<Arc<CookieFlags>>,
 }
 
-/// Selects the response headers in which the endpoint's paths are rewritten to the paths that callers use.
+/// Selects the response headers in which the endpoint's paths are rewritten to the paths that
+/// callers use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LinkRewrite {
     Keep,
@@ -581,10 +613,12 @@ pub struct CorsPolicy {
     /// The response headers that pages of other origins may read (`Access-Control-Expose-Headers`).
     #[serde(serialize_with = "super::header_names")]
     pub expose: Vec<HeaderName>,
-    /// Whether the endpoint's `Access-Control-Expose-Headers` and `-Allow-Credentials` pass where the policy sets none.
+    /// Whether the endpoint's `Access-Control-Expose-Headers` and `-Allow-Credentials` pass where
+    /// the policy sets none.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_endpoint_headers: bool,
-    /// Whether browsers may send cookies with cross-origin requests. Never true if the allowed origin is `*`.
+    /// Whether browsers may send cookies with cross-origin requests. Never true if the allowed
+    /// origin is `*`.
     pub credentials: bool,
     /// How long browsers may cache the response to a CORS preflight request.
     #[serde(serialize_with = "super::serialize_duration")]
@@ -596,14 +630,16 @@ pub struct CorsPolicy {
 #[serde(rename_all = "snake_case")]
 pub enum CorsOrigin {
     Any,
-    /// Allows every origin and echoes it in the response, so that browsers send cookies. Only an HTTPRoute can ask for it.
+    /// Allows every origin and echoes it in the response, so that browsers send cookies. Only an
+    /// HTTPRoute can ask for it.
     Each,
     Exact(Arc<str>),
     /// Allows CORS origins on any subdomain of `name`.
     Below {
         scheme: Arc<str>,
         name: Arc<str>,
-        /// Whether the origin pattern matches only direct subdomains, with a single label before the name.
+        /// Whether the origin pattern matches only direct subdomains, with a single label before
+        /// the name.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         is_one_label: bool,
     },
@@ -649,7 +685,8 @@ impl CorsPolicy {
 mod tests {
     use super::*;
 
-    /// The sizes must be strictly below the block size, because mimalloc may use the next size class for an exact fit.
+    /// The sizes must be strictly below the block size, because mimalloc may use the next size
+    /// class for an exact fit.
     #[test]
     fn a_route_and_its_matcher_fit_small_blocks_with_their_reference_counts() {
         for (size, block) in [(size_of::<Route>(), 384), (size_of::<RouteMatcher>(), 256)] {

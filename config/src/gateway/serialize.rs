@@ -1,4 +1,5 @@
-//! Serializes durations and headers for the JSON description of a configuration. The configuration's revision is a hash of that output.
+//! Serializes durations and headers for the JSON description of a configuration. The
+//! configuration's revision is a hash of that output.
 
 use crate::format_duration;
 use http::{HeaderName, HeaderValue};

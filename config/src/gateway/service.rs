@@ -1,4 +1,5 @@
-//! Services: how requests are spread over their endpoints, how long they may take, and when they are retried.
+//! Services: how requests are spread over their endpoints, how long they may take, and when they
+//! are retried.
 
 use crate::{
     BreakerPolicy, DiscoveryPolicy, Endpoint, EndpointProtocol, EndpointTls, GrpcTranscoding,
@@ -13,11 +14,11 @@ use strum::IntoStaticStr;
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct ServiceConfig {
     pub name: ServiceName,
-    /// The endpoints that the configuration lists. Each address of a host name is an endpoint. Empty only if `discovery` looks up SRV
-    /// records, or if all endpoints are `pods`.
+    /// The endpoints that the configuration lists. Each address of a host name is an endpoint.
+    /// Empty only if `discovery` looks up SRV records, or if all endpoints are `pods`.
     pub endpoints: Vec<Endpoint>,
-    /// The Kubernetes Services whose pods are endpoints. Not serialized if empty, so that nodes of earlier versions compute the same
-    /// configuration hash.
+    /// The Kubernetes Services whose pods are endpoints. Not serialized if empty, so that nodes of
+    /// earlier versions compute the same configuration hash.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pods: Vec<PodEndpoints>,
     pub discovery: DiscoveryPolicy,
@@ -28,8 +29,8 @@ pub struct ServiceConfig {
     /// The `Host` header that endpoints receive.
     pub host: HostHeaderPolicy,
     pub query: QueryEncoding,
-    /// Whether the configuration sets the service's `query` encoding explicitly. If not, a `transparent` route passes the query on
-    /// unchanged.
+    /// Whether the configuration sets the service's `query` encoding explicitly. If not, a
+    /// `transparent` route passes the query on unchanged.
     #[serde(skip)]
     pub is_query_written: bool,
     /// Whether requests to endpoints carry a `Via` header.
@@ -42,34 +43,37 @@ pub struct ServiceConfig {
     /// The outlier detection. `None` if endpoints are not ejected for failed requests.
     pub outlier: Option<OutlierPolicy>,
     pub breaker: BreakerPolicy,
-    /// The credentials sent to endpoints. Serialized only if set, so that nodes of earlier versions compute the same revision.
+    /// The credentials sent to endpoints. Serialized only if set, so that nodes of earlier versions
+    /// compute the same revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<Box<UpstreamCredentials>>,
-    /// How JSON requests are transcoded to gRPC calls. `None` if they are not. Serialized only if set, so that nodes of earlier versions
-    /// compute the same configuration hash.
+    /// How JSON requests are transcoded to gRPC calls. `None` if they are not. Serialized only if
+    /// set, so that nodes of earlier versions compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc: Option<Box<GrpcTranscoding>>,
-    /// When requests are refused to protect the service; `None` means never. Serialized only if set, so that nodes of earlier versions
-    /// compute the same configuration hash.
+    /// When requests are refused to protect the service; `None` means never. Serialized only if
+    /// set, so that nodes of earlier versions compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overload: Option<OverloadPolicy>,
-    /// The OpenAPI document of the service. Serialized only if set, so that nodes of earlier versions compute the same configuration hash.
+    /// The OpenAPI document of the service. Serialized only if set, so that nodes of earlier
+    /// versions compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub openapi: Option<OpenApiUse>,
-    /// The prefix added to the path of requests. Serialized only if set, so that nodes of earlier versions compute the same configuration
-    /// hash.
+    /// The prefix added to the path of requests. Serialized only if set, so that nodes of earlier
+    /// versions compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base_path: Option<Arc<str>>,
-    /// The version of the PROXY header that connections to endpoints begin with. Serialized only if set, so that nodes of earlier versions
-    /// compute the same configuration hash.
+    /// The version of the PROXY header that connections to endpoints begin with. Serialized only if
+    /// set, so that nodes of earlier versions compute the same configuration hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocolVersion>,
     pub place: SourceLocation,
 }
 
 impl ServiceConfig {
-    /// Returns `target`, a path with an optional query, prefixed with the service's `base_path`. `/` becomes the base path exactly as it is
-    /// configured, with or without a trailing slash, because few endpoints accept both forms.
+    /// Returns `target`, a path with an optional query, prefixed with the service's `base_path`.
+    /// `/` becomes the base path exactly as it is configured, with or without a trailing slash,
+    /// because few endpoints accept both forms.
     pub fn path_below_base<'p>(&self, target: &'p str) -> Cow<'p, str> {
         match (&self.base_path, target.strip_prefix('/')) {
             (Some(base), Some(rest)) if rest.is_empty() || rest.starts_with('?') => {
@@ -97,7 +101,8 @@ pub enum BalancePolicy {
     PeakEwma,
     RoundRobin,
     LeastRequests,
-    /// Requests with the same key go to the same endpoint, unless it carries more than `bound` times its fair share.
+    /// Requests with the same key go to the same endpoint, unless it carries more than `bound`
+    /// times its fair share.
     Hash {
         key: KeyPart,
         bound: f64,
@@ -118,13 +123,15 @@ impl BalancePolicy {
 /// How requests are distributed over endpoints that differ in health, age and distance.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct SpreadPolicy {
-    /// The share of healthy endpoints in a priority level below which health is ignored there; Envoy's `healthy_panic_threshold`.
+    /// The share of healthy endpoints in a priority level below which health is ignored there;
+    /// Envoy's `healthy_panic_threshold`.
     pub panic_threshold: Ratio,
     pub slow_start: SlowStart,
-    /// How many times its normal load a healthy endpoint may get before requests spill over to the next priority level; Envoy's
-    /// `overprovisioning_factor`.
+    /// How many times its normal load a healthy endpoint may get before requests spill over to the
+    /// next priority level; Envoy's `overprovisioning_factor`.
     pub spill: f64,
-    /// How long a priority level of endpoints must have had more capacity before it gets more requests.
+    /// How long a priority level of endpoints must have had more capacity before it gets more
+    /// requests.
     #[serde(serialize_with = "super::serialize_duration")]
     pub hysteresis: Duration,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -163,7 +170,8 @@ pub enum QueryEncoding {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Deadlines {
-    /// The timeout from the first byte of the request to the last of the response; `None` for no limit.
+    /// The timeout from the first byte of the request to the last of the response; `None` for no
+    /// limit.
     #[serde(serialize_with = "super::serialize_duration_or_none")]
     pub total: Option<Duration>,
     #[serde(serialize_with = "super::serialize_duration")]
@@ -171,8 +179,9 @@ pub struct Deadlines {
     /// The timeout from the end of the request to the response headers.
     #[serde(serialize_with = "super::serialize_duration")]
     pub first_byte: Duration,
-    /// Whether the configuration sets the `first_byte` timeout explicitly. The default does not apply to a gRPC call with a deadline of its
-    /// own. Left out of the configuration's JSON description, so that nodes of earlier releases compute the same revision hash for the same
+    /// Whether the configuration sets the `first_byte` timeout explicitly. The default does not
+    /// apply to a gRPC call with a deadline of its own. Left out of the configuration's JSON
+    /// description, so that nodes of earlier releases compute the same revision hash for the same
     /// file.
     #[serde(skip)]
     pub is_first_byte_written: bool,
@@ -202,7 +211,8 @@ pub struct RetryPolicy {
 pub struct PoolPolicy {
     /// Connections per endpoint, busy and idle.
     pub max_connections: usize,
-    /// Whether tunnels and streamed responses count against `max_connections`. They do only if it is written.
+    /// Whether tunnels and streamed responses count against `max_connections`. They do only if it
+    /// is written.
     #[serde(skip)]
     pub counts_streams: bool,
     pub max_idle: usize,

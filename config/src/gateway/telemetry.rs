@@ -30,7 +30,8 @@ pub struct RecentRequestsConfig {
     /// The time to the start of the response above which a request counts as slow.
     #[serde(serialize_with = "super::serialize_duration")]
     pub slow: Duration,
-    /// The share of ordinary requests that is sampled for `shoal requests`, in addition to notable ones such as slow requests.
+    /// The share of ordinary requests that is sampled for `shoal requests`, in addition to notable
+    /// ones such as slow requests.
     pub share: Ratio,
 }
 
@@ -39,7 +40,8 @@ pub struct AccessLogConfig {
     pub to: AccessLogTarget,
     /// Share of requests with a status below 400 that are logged.
     pub success: Ratio,
-    /// The access log's sampling rate for requests that are refused or have a status of 400 or above.
+    /// The access log's sampling rate for requests that are refused or have a status of 400 or
+    /// above.
     pub errors: Ratio,
     /// Request headers to log in addition to the fixed fields.
     #[serde(serialize_with = "super::header_names")]
@@ -66,7 +68,8 @@ pub enum AccessLogFormat {
     Line(LogTemplate),
 }
 
-/// A template for an access log line or field, with placeholders for the properties of a completed request.
+/// A template for an access log line or field, with placeholders for the properties of a completed
+/// request.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(transparent)]
 pub struct LogTemplate {

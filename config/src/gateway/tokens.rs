@@ -8,13 +8,15 @@ use std::{sync::Arc, time::Duration};
 pub struct TokensConfig {
     /// The path of shoal's OAuth token endpoint.
     pub path: Arc<str>,
-    /// The issuer (`iss`) of the access tokens that shoal issues. `None` means the scheme and host that the caller has used.
+    /// The issuer (`iss`) of the access tokens that shoal issues. `None` means the scheme and host
+    /// that the caller has used.
     pub issuer: Option<Arc<str>>,
     /// The audience (`aud`) of the access tokens that shoal issues. `None` means the issuer.
     pub audience: Option<Arc<str>>,
     #[serde(serialize_with = "serialize_duration")]
     pub lifetime: Duration,
-    /// Whether users can exchange their name and password for an access token (the OAuth password grant).
+    /// Whether users can exchange their name and password for an access token (the OAuth password
+    /// grant).
     pub password_grant: bool,
 }
 

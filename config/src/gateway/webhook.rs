@@ -1,4 +1,5 @@
-//! The settings for verifying webhook signatures: the sender's signature scheme, and the signing secrets.
+//! The settings for verifying webhook signatures: the sender's signature scheme, and the signing
+//! secrets.
 
 use crate::Secret;
 use http::HeaderName;
@@ -12,11 +13,13 @@ pub static SVIX_SIGNATURE: HeaderName = HeaderName::from_static("svix-signature"
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct WebhookPolicy {
     pub sender: WebhookSender,
-    /// The webhook signing secrets; a signature by any of them is accepted. Secrets in base64 are stored without their prefix and padding.
+    /// The webhook signing secrets; a signature by any of them is accepted. Secrets in base64 are
+    /// stored without their prefix and padding.
     pub secrets: Vec<Secret>,
     /// Whether the HMAC key is the base64-decoded webhook secret instead of the secret's text.
     pub is_base64: bool,
-    /// How far a webhook's signed timestamp may be from the node's clock, in both directions. GitHub and Shopify sign no time.
+    /// How far a webhook's signed timestamp may be from the node's clock, in both directions.
+    /// GitHub and Shopify sign no time.
     #[serde(serialize_with = "super::serialize_duration")]
     pub tolerance: Duration,
 }
@@ -34,7 +37,8 @@ pub enum WebhookSender {
 }
 
 impl WebhookSender {
-    /// Returns the header that carries this sender's webhook signatures, unless the authentication provider names another.
+    /// Returns the header that carries this sender's webhook signatures, unless the authentication
+    /// provider names another.
     pub fn header(self) -> HeaderName {
         HeaderName::from_static(match self {
             Self::GitHub => "x-hub-signature-256",

@@ -1,6 +1,7 @@
 //! The whole configuration as JSON for operators, and its revision.
 //!
-//! The revision is a hash of the description, so this module and `gateway/describe.rs` decide which settings the revision covers.
+//! The revision is a hash of the description, so this module and `gateway/describe.rs` decide which
+//! settings the revision covers.
 
 use crate::{
     GatewayConfig, Revision, TokensConfig,
@@ -68,17 +69,20 @@ impl GatewayConfig {
         described
     }
 
-    /// Returns the configuration's revision: a hash of the parts that all nodes of a cluster should have in common.
+    /// Returns the configuration's revision: a hash of the parts that all nodes of a cluster should
+    /// have in common.
     pub fn shared_revision(&self) -> Revision {
         self.revision.clone()
     }
 
-    /// Computes the revision of a configuration from files, over its services, limits, routes and authentication.
+    /// Computes the revision of a configuration from files, over its services, limits, routes and
+    /// authentication.
     ///
-    /// Settings of the node itself, its listeners and its admin API are left out. Whitespace, comments, order, files, and defaults that are
-    /// written out do not change the hash.
+    /// Settings of the node itself, its listeners and its admin API are left out. Whitespace,
+    /// comments, order, files, and defaults that are written out do not change the hash.
     pub(crate) fn hash_shared_parts(&self) -> Revision {
-        // One after the other: as a tree, the description of a route takes many times the memory of the route.
+        // One after the other: as a tree, the description of a route takes many times the memory of
+        // the route.
         fn sorted(parts: impl Iterator<Item = Value>) -> Value {
             let text = |mut part: Value| {
                 remove_locations(&mut part);
@@ -125,8 +129,8 @@ impl GatewayConfig {
     }
 }
 
-/// Removes from a service's description the credential settings that were taken implicitly from the node's environment. They can differ
-/// between nodes with the same configuration file.
+/// Removes from a service's description the credential settings that were taken implicitly from the
+/// node's environment. They can differ between nodes with the same configuration file.
 fn without_environment(mut service: Value) -> Value {
     if let Some(Value::Object(credentials)) = service.get_mut("credentials") {
         credentials.retain(|key, _| key != "from_environment");

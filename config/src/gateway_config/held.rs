@@ -1,5 +1,5 @@
-//! Tracks the configuration documents that a node serves in an older version or answers with 503, and the local files and environment
-//! variables that each document has read.
+//! Tracks the configuration documents that a node serves in an older version or answers with 503,
+//! and the local files and environment variables that each document has read.
 
 use crate::{GatewayConfig, Route, RouteId, SourceLocation, recording_source::ExternalInputs};
 use serde::Serialize;
@@ -24,18 +24,22 @@ pub struct HeldDocument {
     pub why: String,
 }
 
-/// The configuration documents that are not served in their current version: an older version is served, or their routes answer 503.
+/// The configuration documents that are not served in their current version: an older version is
+/// served, or their routes answer 503.
 #[derive(Clone, Default, Debug)]
 pub struct HeldDocuments {
     pub documents: BTreeMap<Arc<str>, HeldDocument>,
-    /// The routes that answer 503 because they belong to, or depend on, a configuration document that cannot be served.
+    /// The routes that answer 503 because they belong to, or depend on, a configuration document
+    /// that cannot be served.
     pub(crate) closed_routes: HashSet<RouteId>,
-    /// Whether a configuration document that cannot be served has an access-restricted route whose `match` cannot be parsed. It is then
-    /// unknown which requests were meant for that route, and any unrestricted route might get them.
+    /// Whether a configuration document that cannot be served has an access-restricted route whose
+    /// `match` cannot be parsed. It is then unknown which requests were meant for that route, and
+    /// any unrestricted route might get them.
     pub(crate) has_unplaced_route: bool,
 }
 
-/// The files and environment variables of the node that each configuration document has read, by document name.
+/// The files and environment variables of the node that each configuration document has read, by
+/// document name.
 #[derive(Clone, Default)]
 pub struct DocumentInputs(pub(crate) BTreeMap<Arc<str>, ExternalInputs>);
 
@@ -66,8 +70,9 @@ impl HeldDocuments {
 }
 
 impl GatewayConfig {
-    /// Returns the content that a local file had when it was last served, for a configuration document that is kept in an older version.
-    /// `place` is the location of the setting that names the file.
+    /// Returns the content that a local file had when it was last served, for a configuration
+    /// document that is kept in an older version. `place` is the location of the setting that names
+    /// the file.
     pub fn kept_file(&self, place: &SourceLocation, path: &Path) -> Option<io::Result<Vec<u8>>> {
         let document = place
             .document()

@@ -44,7 +44,8 @@ fn is_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Returns the offset of the quote that ends the string at the start of `text`, or the length of the text.
+/// Returns the offset of the quote that ends the string at the start of `text`, or the length of
+/// the text.
 fn string_end(text: &str, quote: char) -> usize {
     let mut is_escaped = false;
     let end = text.char_indices().skip(1).find(|(_, c)| {

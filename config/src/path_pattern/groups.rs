@@ -7,7 +7,8 @@ use std::{
     sync::Arc,
 };
 
-/// The characters whose percent escapes are decoded for route matching. Endpoints get them as the caller sent them.
+/// The characters whose percent escapes are decoded for route matching. Endpoints get them as the
+/// caller sent them.
 const MATCHED_UNESCAPED: &[u8] = b":@!$&'()*+,=";
 
 #[derive(Clone, Debug)]
@@ -17,8 +18,9 @@ pub struct PathGroups {
 }
 
 impl PathGroups {
-    /// Collects the named groups of a `path_regex` that can be used as captures. Groups named like a capture of `path`, or like a reserved
-    /// placeholder such as `{host}`, are left out. `None` if no group remains.
+    /// Collects the named groups of a `path_regex` that can be used as captures. Groups named like
+    /// a capture of `path`, or like a reserved placeholder such as `{host}`, are left out. `None`
+    /// if no group remains.
     pub(crate) fn of(regex: &Regex, path: &PathPattern) -> Option<Self> {
         let is_free = |name: &&str| {
             RequestVariable::from_name(name).is_none_or(RequestVariable::yields_to_groups)
@@ -36,8 +38,9 @@ impl PathGroups {
         })
     }
 
-    /// Returns the text of the regex group `name`, percent-encoded as in `path`; empty if the group takes no part in the match. `None` if
-    /// it begins or ends within a percent escape, because adjacent text in a template could then form a different escape.
+    /// Returns the text of the regex group `name`, percent-encoded as in `path`; empty if the group
+    /// takes no part in the match. `None` if it begins or ends within a percent escape, because
+    /// adjacent text in a template could then form a different escape.
     pub(super) fn capture<'a>(&self, path: &'a str, name: &str) -> Option<&'a str> {
         self.names.iter().find(|own| ***own == *name)?;
         if !path.contains('%') {
@@ -56,7 +59,8 @@ impl PathGroups {
     }
 }
 
-/// Returns what follows the first `length` bytes of `text`, counted in the unescaped form that routes match.
+/// Returns what follows the first `length` bytes of `text`, counted in the unescaped form that
+/// routes match.
 pub(super) fn after_matched(text: &str, length: usize) -> Option<&str> {
     let at = if text.contains('%') {
         (*as_matched(text).1.get(length)?)?
@@ -66,7 +70,8 @@ pub(super) fn after_matched(text: &str, length: usize) -> Option<&str> {
     text.get(at..)
 }
 
-/// Returns the path as it is decoded for route matching, and for each offset in it the offset in `path` (`None` within an escape).
+/// Returns the path as it is decoded for route matching, and for each offset in it the offset in
+/// `path` (`None` within an escape).
 fn as_matched(path: &str) -> (String, Vec<Option<usize>>) {
     let (mut matched, mut offsets, mut at) = (
         String::with_capacity(path.len()),

@@ -17,7 +17,8 @@ pub struct InlineLimit {
     pub(crate) key: Vec<(KeyPart, Range<usize>)>,
 }
 
-/// Returns whether a text is an inline limit and not a name. Names contain neither slashes nor spaces.
+/// Returns whether a text is an inline limit and not a name. Names contain neither slashes nor
+/// spaces.
 pub fn is_inline_limit(text: &str) -> bool {
     text.contains(['/', ' '])
 }

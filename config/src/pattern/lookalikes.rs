@@ -1,6 +1,8 @@
-//! Finds text that looks like a placeholder but is not one, because it is mistyped or uses another gateway's syntax.
+//! Finds text that looks like a placeholder but is not one, because it is mistyped or uses another
+//! gateway's syntax.
 //!
-//! Such text is sent as it is, so all callers get the same value. JSON, prices, escapes and hashes of passwords are not reported.
+//! Such text is sent as it is, so all callers get the same value. JSON, prices, escapes and hashes
+//! of passwords are not reported.
 
 use regex::Regex;
 use std::{ops::Range, sync::LazyLock};
@@ -11,7 +13,8 @@ static LOOKALIKE: LazyLock<Regex> = LazyLock::new(|| {
         r"\$\{[^{}]*\}|\$\([^()]*\)",
         // Go's and other templates: `{{ .User }}`.
         r#"\{\{[^{}"]*\}\}"#,
-        // shoal's own, mistyped, and Caddy's: `{claims.sub}`, `{ client }`, `{http.request.host}`, `{claim.sub`.
+        // shoal's own, mistyped, and Caddy's: `{claims.sub}`, `{ client }`, `{http.request.host}`,
+        // `{claim.sub`.
         r#"\{ *[A-Za-z_][^{}"' ,=;]* *(?:\}|$)"#,
         // nginx and APISIX: `$remote_addr`, `$1`.
         r"\$[A-Za-z_][A-Za-z0-9_]{2,}|\B\$[1-9](?:$|[/?&-])",
@@ -23,8 +26,8 @@ static LOOKALIKE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(&forms.join("|")).expect("the expression is valid")
 });
 
-/// Returns the ranges of everything in a string that looks like a placeholder but is none. `is_replaced` says whether a name in braces is a
-/// real placeholder there.
+/// Returns the ranges of everything in a string that looks like a placeholder but is none.
+/// `is_replaced` says whether a name in braces is a real placeholder there.
 pub(crate) fn lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Vec<Range<usize>> {
     let is_real = |found: &str| {
         found
@@ -45,7 +48,8 @@ pub(crate) fn lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Vec<
         .collect()
 }
 
-/// Returns the shoal placeholder that was probably meant by a mistyped one or one of another gateway, if it is known.
+/// Returns the shoal placeholder that was probably meant by a mistyped one or one of another
+/// gateway, if it is known.
 pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
     let name = lookalike.trim_matches(|c: char| "${}()%[] .".contains(c));
     let lower = name.to_ascii_lowercase().replace('-', "_");

@@ -9,7 +9,8 @@ use std::{ops::Range, sync::Arc};
 /// The most segments in a path pattern. Limits the recursion depth of the route lookup.
 const SEGMENTS_MAX: usize = 128;
 
-/// The characters, besides letters and digits, whose percent escapes are decoded in a path segment for route matching.
+/// The characters, besides letters and digits, whose percent escapes are decoded in a path segment
+/// for route matching.
 const SEGMENT_DECODED: &[u8] = b"-._~:@!$&'()*+,=";
 
 /// Parses the path of a match. The text begins with a slash.
@@ -109,7 +110,8 @@ pub(super) fn is_capture_name(name: &str) -> bool {
         && name.len() <= 64
 }
 
-/// Parses a segment that matches the rest of a path: `**`, which has an empty name, or `{name=**}`. Returns `None` for other segments.
+/// Parses a segment that matches the rest of a path: `**`, which has an empty name, or `{name=**}`.
+/// Returns `None` for other segments.
 fn parse_catch_all(segment: &str) -> Option<Result<Arc<str>, PatternError>> {
     if segment == "**" {
         return Some(Ok(Arc::default()));
@@ -207,8 +209,8 @@ fn is_segment_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@".contains(&byte)
 }
 
-/// Normalises a text as requests are: letters, digits and bytes in `decoded` are decoded; bytes that `allowed` rejects are encoded with
-/// capital hex digits.
+/// Normalises a text as requests are: letters, digits and bytes in `decoded` are decoded; bytes
+/// that `allowed` rejects are encoded with capital hex digits.
 fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<String, PatternError> {
     let mut literal = String::with_capacity(text.len());
     let bytes = text.as_bytes();
@@ -300,7 +302,8 @@ pub(crate) fn parse_path_template(
                     "add `}`",
                 ));
             };
-            // The check of the route finds out which names are values of the caller, and whether they are allowed.
+            // The check of the route finds out which names are values of the caller, and whether
+            // they are allowed.
             let name = &inner[..end];
             if let Some(meant) = super::meant_placeholder(name)
                 .filter(|meant| meant.starts_with("{claim.") && *meant != left[..end + 2])

@@ -35,7 +35,8 @@ pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<Val
     Some(ValueTemplate(parts))
 }
 
-/// What a name in braces stands for. A capture of the route's path takes precedence over a request variable of the same name.
+/// What a name in braces stands for. A capture of the route's path takes precedence over a request
+/// variable of the same name.
 pub(crate) fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplatePart> {
     if let Some(part) = ValueTemplatePart::of_prefixed_name(name) {
         Some(part)
@@ -47,7 +48,8 @@ pub(crate) fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplat
 }
 
 impl ValueTemplatePart {
-    /// Parses a placeholder name with a prefix, such as `header.accept` or `claim.sub`. `None` if it is not a valid one.
+    /// Parses a placeholder name with a prefix, such as `header.accept` or `claim.sub`. `None` if
+    /// it is not a valid one.
     pub(crate) fn of_prefixed_name(name: &str) -> Option<Self> {
         let (prefix, name) = name
             .split_once('.')
@@ -74,8 +76,8 @@ impl ValueTemplatePart {
     }
 }
 
-/// Whether a string is a valid claim name. Such names are often URLs, such as `https://example.com/tenant`. A dot also leads to a member of
-/// an object.
+/// Whether a string is a valid claim name. Such names are often URLs, such as
+/// `https://example.com/tenant`. A dot also leads to a member of an object.
 pub(crate) fn is_claim_name(name: &str) -> bool {
     (1..=256).contains(&name.len())
         && name
@@ -87,7 +89,8 @@ pub(crate) fn is_claim_name(name: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Asserts that `text` is parsed into the template parts in `expected`, which is empty if `text` has no placeholder.
+    /// Asserts that `text` is parsed into the template parts in `expected`, which is empty if
+    /// `text` has no placeholder.
     #[track_caller]
     fn check(text: &str, expected: &str) {
         let path = crate::pattern::parse_path("/users/{id}/{rest=**}").expect("a path");

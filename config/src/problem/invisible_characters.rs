@@ -1,6 +1,8 @@
-//! Names characters that an editor shows as a space or not at all. They come with text that is copied from web pages and documents.
+//! Names characters that an editor shows as a space or not at all. They come with text that is
+//! copied from web pages and documents.
 
-/// Describes the first invisible character of a line from `column` on, or else before it. Columns count from 1.
+/// Describes the first invisible character of a line from `column` on, or else before it. Columns
+/// count from 1.
 pub(super) fn describe(line: &str, column: u32) -> Option<String> {
     let found = || {
         line.chars()

@@ -97,7 +97,8 @@ impl<'a> RequestValue<'a> {
     }
 }
 
-/// Returns the values of a query parameter. Names are decoded before they are compared, so `a%62c` equals `abc`.
+/// Returns the values of a query parameter. Names are decoded before they are compared, so `a%62c`
+/// equals `abc`.
 fn parameters<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = RequestValue<'a>> {
     query
         .split('&')

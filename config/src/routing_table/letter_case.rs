@@ -1,8 +1,9 @@
 //! Matches requests in a routing table that has at least one route with a case-insensitive path.
 //!
-//! All routes of such a table are searched case-insensitively, so that precedence is the same for every spelling. A case-sensitive route
-//! does not match a path that differs in case. No less specific case-insensitive route may then match it either: its endpoint would treat
-//! the path as that of the case-sensitive route, whose checks the request has not passed.
+//! All routes of such a table are searched case-insensitively, so that precedence is the same for
+//! every spelling. A case-sensitive route does not match a path that differs in case. No less
+//! specific case-insensitive route may then match it either: its endpoint would treat the path as
+//! that of the case-sensitive route, whose checks the request has not passed.
 
 use super::{RouteMismatch, RoutingRequest, condition};
 use crate::{PathSegment, Route};
@@ -29,8 +30,8 @@ impl MixedCase {
             })
     }
 
-    /// Returns why a route whose path matches when case is ignored does not take the request. Routes have to be passed in order of
-    /// precedence, with the same `search`.
+    /// Returns why a route whose path matches when case is ignored does not take the request.
+    /// Routes have to be passed in order of precedence, with the same `search`.
     pub(super) fn mismatch(
         &self,
         route: &Route,
@@ -61,10 +62,12 @@ impl MixedCase {
 
 #[derive(Default)]
 pub(super) struct CaseSearch {
-    /// Whether a route seen so far would have matched if the request's path had another letter case.
+    /// Whether a route seen so far would have matched if the request's path had another letter
+    /// case.
     is_misspelt: bool,
-    /// Whether a matching case-insensitive route was skipped because a more specific route has the path in another letter case
-    /// (`is_misspelt`). Later routes must then not get the request either.
+    /// Whether a matching case-insensitive route was skipped because a more specific route has the
+    /// path in another letter case (`is_misspelt`). Later routes must then not get the request
+    /// either.
     is_closed: bool,
 }
 
@@ -82,7 +85,8 @@ fn is_spelt_alike(route: &Route, path: &str) -> bool {
             .is_none_or(|begins| sent.next().is_some_and(|rest| rest.starts_with(&**begins)))
 }
 
-/// Returns a case-insensitive copy of a regular expression. If that would be too large, the result matches every path.
+/// Returns a case-insensitive copy of a regular expression. If that would be too large, the result
+/// matches every path.
 fn in_any_case(regex: &Regex) -> Regex {
     Regex::new(&format!("(?i){}", regex.as_str()))
         .or_else(|_| Regex::new(""))

@@ -1,5 +1,6 @@
-//! Orders routes with the same host and path by their further predicates, and explains why one route won over another. The order of hosts is
-//! decided by the search in `routing_table.rs`, that of paths in `trie.rs`.
+//! Orders routes with the same host and path by their further predicates, and explains why one
+//! route won over another. The order of hosts is decided by the search in `routing_table.rs`, that
+//! of paths in `trie.rs`.
 
 use crate::{HostPattern, PathPattern, PathSegment, Route, RouteMatcher};
 use std::{
@@ -15,7 +16,8 @@ pub struct RouteAlternative {
     pub reason: PrecedenceReason,
 }
 
-/// The first difference, in order of precedence, by which a route is less specific than the chosen one.
+/// The first difference, in order of precedence, by which a route is less specific than the chosen
+/// one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PrecedenceReason {
     Host,
@@ -30,8 +32,8 @@ pub enum PrecedenceReason {
     /// Only the chosen route has a `path_regex`.
     PathRegex,
     Priority,
-    /// The two routes differ only in their order in the file. This occurs only if their conditions exclude each other for all but unusual
-    /// requests, such as one with the same header twice.
+    /// The two routes differ only in their order in the file. This occurs only if their conditions
+    /// exclude each other for all but unusual requests, such as one with the same header twice.
     Order,
 }
 
@@ -57,8 +59,9 @@ pub(crate) fn predicate_precedence(matcher: &RouteMatcher) -> impl Ord + use<> {
     (specificity(matcher), Reverse(matcher.priority.unwrap_or(0)))
 }
 
-/// Returns the sort key for routes with the same host and path, by method, header, query and `path_regex` conditions. Smaller comes first.
-/// Unlike [`predicate_precedence`], it ignores `priority`.
+/// Returns the sort key for routes with the same host and path, by method, header, query and
+/// `path_regex` conditions. Smaller comes first. Unlike [`predicate_precedence`], it ignores
+/// `priority`.
 pub(crate) fn specificity(matcher: &RouteMatcher) -> (bool, Reverse<usize>, Reverse<usize>, bool) {
     if matcher.is_of_ingress {
         return (true, Reverse(0), Reverse(0), matcher.path_regex.is_none());
@@ -87,7 +90,8 @@ fn segment(path: &PathPattern, index: usize) -> (u8, Reverse<usize>) {
     (rank, Reverse(length))
 }
 
-/// Compares two routes that match the same request, except for their order in the file. Less comes first.
+/// Compares two routes that match the same request, except for their order in the file. Less comes
+/// first.
 pub(crate) fn precedence_order(a: &RouteMatcher, b: &RouteMatcher) -> Ordering {
     let length = a.path.segments.len().max(b.path.segments.len());
     let segments = |path| (0..=length).map(move |index| segment(path, index));

@@ -1,4 +1,5 @@
-//! Assigns each route its `index`, a number that stays the same when other routes are added or removed.
+//! Assigns each route its `index`, a number that stays the same when other routes are added or
+//! removed.
 
 use crate::Route;
 use std::sync::Arc;
@@ -6,8 +7,9 @@ use std::sync::Arc;
 /// The `index` of a route that is in no table yet.
 pub const NO_SLOT: usize = usize::MAX;
 
-/// Gives each route a unique `index`. A route keeps its number unless an earlier one has the same. The others get the lowest free ones, so
-/// no number exceeds the most routes there have been. A route is cloned only if its number changes and its `Arc` is shared.
+/// Gives each route a unique `index`. A route keeps its number unless an earlier one has the same.
+/// The others get the lowest free ones, so no number exceeds the most routes there have been. A
+/// route is cloned only if its number changes and its `Arc` is shared.
 pub fn assign_slots<'r>(routes: impl Iterator<Item = &'r mut Arc<Route>>) {
     let mut is_taken = Vec::new();
     let mut homeless = Vec::new();

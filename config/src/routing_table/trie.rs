@@ -1,7 +1,8 @@
 //! The paths of one host as a tree of segments. A search visits the most specific routes first.
 //!
-//! At each node it tries the matching literal before the capture, and steps back if that leads to no route. Routes with the same path are
-//! at the same node, sorted by precedence. The tree has their positions in the list of routes.
+//! At each node it tries the matching literal before the capture, and steps back if that leads to
+//! no route. Routes with the same path are at the same node, sorted by precedence. The tree has
+//! their positions in the list of routes.
 
 use super::precedence;
 use crate::{PathPattern, PathSegment, Route, path_pattern::split};
@@ -24,9 +25,11 @@ struct TrieNode {
     capture: Option<u32>,
     /// The positions in the routing table of the routes whose path ends at this tree node.
     ends: Vec<u32>,
-    /// The routes whose pattern ends in `TEXT*` at this node, each as that text and its position in the routing table.
+    /// The routes whose pattern ends in `TEXT*` at this node, each as that text and its position in
+    /// the routing table.
     beginnings: Vec<(Arc<str>, u32)>,
-    /// The positions in the routing table of the routes that match any rest of the path after this tree node.
+    /// The positions in the routing table of the routes that match any rest of the path after this
+    /// tree node.
     catch_alls: Vec<u32>,
 }
 
@@ -82,7 +85,8 @@ impl Trie {
         routes.push(position);
     }
 
-    /// Returns the positions of the routes whose path pattern is the same as `path`, ignoring capture names.
+    /// Returns the positions of the routes whose path pattern is the same as `path`, ignoring
+    /// capture names.
     pub(super) fn with_shape_of(&self, path: &PathPattern, in_lower_case: bool) -> Option<&[u32]> {
         let mut node = &self.nodes[0];
         for segment in &path.segments {
@@ -102,7 +106,8 @@ impl Trie {
         })
     }
 
-    /// Sorts the routes at each node of the path tree by precedence. The sort is stable, so equal routes keep the order of the file.
+    /// Sorts the routes at each node of the path tree by precedence. The sort is stable, so equal
+    /// routes keep the order of the file.
     pub(super) fn sort_routes(&mut self, all: &[Arc<Route>]) {
         for node in &mut self.nodes {
             for routes in [&mut node.ends, &mut node.catch_alls] {
@@ -131,8 +136,9 @@ impl Trie {
         self.descend(all, 0, path.strip_prefix('/'), visit)
     }
 
-    /// Whether the choice of route can depend on the part of a path that follows `prefix`. `prefix` holds the segments that remain to be
-    /// matched from the tree node `at`, or is `None` if none remain, as `path` does in [`Self::descend`].
+    /// Whether the choice of route can depend on the part of a path that follows `prefix`. `prefix`
+    /// holds the segments that remain to be matched from the tree node `at`, or is `None` if none
+    /// remain, as `path` does in [`Self::descend`].
     pub(super) fn depends_on_rest(
         &self,
         all: &[Arc<Route>],
@@ -165,8 +171,9 @@ impl Trie {
                 .any(|at| all[*at as usize].matcher.path_regex.is_some())
     }
 
-    /// Visits the routes at and below the node `at` that match a path. `path` is the text after the next slash, or `None` after the last
-    /// segment. The recursion is as deep as the deepest pattern, whatever path a request has.
+    /// Visits the routes at and below the node `at` that match a path. `path` is the text after the
+    /// next slash, or `None` after the last segment. The recursion is as deep as the deepest
+    /// pattern, whatever path a request has.
     fn descend<'a>(
         &self,
         all: &'a [Arc<Route>],
@@ -203,7 +210,8 @@ impl Trie {
     }
 }
 
-/// A fast hash for hosts, segments and names. Only operators add keys to these maps, so callers cannot cause collisions.
+/// A fast hash for hosts, segments and names. Only operators add keys to these maps, so callers
+/// cannot cause collisions.
 pub(crate) type SegmentHashBuilder = BuildHasherDefault<SegmentHasher>;
 
 #[derive(Default)]
@@ -228,7 +236,8 @@ impl Hasher for SegmentHasher {
     }
 
     fn finish(&self) -> u64 {
-        // `HashMap` uses the low bits for the bucket and the high bits for its tag, so both must depend on every byte.
+        // `HashMap` uses the low bits for the bucket and the high bits for its tag, so both must
+        // depend on every byte.
         self.0 ^ (self.0 >> 32)
     }
 }

@@ -1,8 +1,9 @@
 //! Reports each syntax error once, and keeps the rest of the file usable.
 //!
-//! After one missing bracket, a parser reports errors for everything that follows. So the text is split into statements (headers, and keys
-//! with their values). The first error is attributed to the statement that is not valid TOML by itself. That statement is replaced with
-//! spaces, and the rest is parsed again.
+//! After one missing bracket, a parser reports errors for everything that follows. So the text is
+//! split into statements (headers, and keys with their values). The first error is attributed to
+//! the statement that is not valid TOML by itself. That statement is replaced with spaces, and the
+//! rest is parsed again.
 
 use std::ops::Range;
 use toml::de::DeTable;
@@ -21,7 +22,8 @@ pub(crate) struct SyntaxFault {
     pub(crate) duplicate: bool,
 }
 
-/// A TOML file whose statements with syntax errors are blanked out, so that the rest can be parsed, together with these errors.
+/// A TOML file whose statements with syntax errors are blanked out, so that the rest can be parsed,
+/// together with these errors.
 #[derive(Debug)]
 pub(crate) struct RecoveredToml {
     /// The file with every faulty statement replaced by spaces; valid TOML.
@@ -61,7 +63,8 @@ impl RecoveredToml {
         let separate_error = if error.is_duplicate() || statement.contains(&error.at.start) {
             None
         } else {
-            // If the parser noticed the error after the statement, parsing the statement alone gives the better message.
+            // If the parser noticed the error after the statement, parsing the statement alone
+            // gives the better message.
             first_error(&self.text[statement.clone()]).map(|inner| TomlError {
                 at: inner.at.start + statement.start..inner.at.end + statement.start,
                 ..inner
@@ -69,7 +72,8 @@ impl RecoveredToml {
         };
         let error = separate_error.unwrap_or(error);
 
-        // Something missing at the end is reported directly after the last character of the statement.
+        // Something missing at the end is reported directly after the last character of the
+        // statement.
         let end = statement.start + self.text[statement.clone()].trim_end().len();
         let at = if error.at.start > end {
             end..end
@@ -163,7 +167,8 @@ enum StatementKind {
     Key,
 }
 
-/// Returns the kind of TOML statement that a line begins, judged without context. `None` if it continues the statement above.
+/// Returns the kind of TOML statement that a line begins, judged without context. `None` if it
+/// continues the statement above.
 fn kind(line: &str) -> Option<StatementKind> {
     let line = line.trim();
     let mut inside = line.trim_start_matches('[').trim_start().chars();
@@ -250,7 +255,8 @@ fn faulty_lines(text: &str, lines: &[Range<usize>], error: &TomlError) -> Range<
     here
 }
 
-/// Returns the number of lines of the first statement in `text`: up to where its brackets and quotes are closed.
+/// Returns the number of lines of the first statement in `text`: up to where its brackets and
+/// quotes are closed.
 fn statement_length(text: &str) -> usize {
     let mut depth = 0usize;
     let mut block: Option<&str> = None;
@@ -295,7 +301,8 @@ fn section(text: &str, lines: &[Range<usize>], line: usize) -> Range<usize> {
     start..end
 }
 
-/// Returns the first occurrence of a duplicate TOML table header, or of a duplicate key in the same section.
+/// Returns the first occurrence of a duplicate TOML table header, or of a duplicate key in the same
+/// section.
 fn first_occurrence(
     original: &str,
     text: &str,
@@ -341,7 +348,8 @@ fn first_occurrence(
 mod tests {
     use super::*;
 
-    /// Asserts the syntax errors in `text` (`faults`, each as `line:column message`) and the lines that are not blanked out (`left`).
+    /// Asserts the syntax errors in `text` (`faults`, each as `line:column message`) and the lines
+    /// that are not blanked out (`left`).
     fn check(text: &str, faults: &[&str], left: &[&str]) {
         let parsed = RecoveredToml::new(text);
         let found: Vec<String> = parsed

@@ -1,4 +1,5 @@
-//! Finds the routes that overlap with a host and path pattern. The routing table can only look up a single request, not a pattern.
+//! Finds the routes that overlap with a host and path pattern. The routing table can only look up a
+//! single request, not a pattern.
 
 use crate::{HostPattern, PathPattern, Route, lower_case, path_pattern::literal};
 use std::{
@@ -17,7 +18,8 @@ pub(crate) struct RouteIndex<'a> {
 
 #[derive(Default)]
 struct IndexNode<'a> {
-    /// The child nodes by literal segment, in lower case because a route may ignore case. `None` is a capture.
+    /// The child nodes by literal segment, in lower case because a route may ignore case. `None` is
+    /// a capture.
     children: BTreeMap<Option<Cow<'a, str>>, usize>,
     ends: Vec<&'a Route>,
     catch_alls: Vec<&'a Route>,
@@ -55,7 +57,8 @@ impl<'a> RouteIndex<'a> {
         }
     }
 
-    /// Returns the routes that match every host of `host` and may match a path of `path`. Adds the work that this took to `steps`.
+    /// Returns the routes that match every host of `host` and may match a path of `path`. Adds the
+    /// work that this took to `steps`.
     pub(crate) fn overlapping(
         &self,
         host: &HostPattern,
@@ -69,7 +72,8 @@ impl<'a> RouteIndex<'a> {
         )
     }
 
-    /// Like `overlapping`, but for a host `*.NAME` also returns the routes for `NAME.*`, which have some hosts in common with it.
+    /// Like `overlapping`, but for a host `*.NAME` also returns the routes for `NAME.*`, which have
+    /// some hosts in common with it.
     pub(crate) fn competing(
         &self,
         host: &HostPattern,

@@ -1,4 +1,5 @@
-//! Tests that configuration documents can refer only to the files, variables and other resources that the node's local file allows.
+//! Tests that configuration documents can refer only to the files, variables and other resources
+//! that the node's local file allows.
 
 use crate::Files;
 use shoal_config::{Assembler, Document, LoadResult, OsSource, Severity};
@@ -74,7 +75,8 @@ fn check(allow: &str, text: &str, expected: &[&str]) {
     );
 }
 
-/// Returns the TOML of a route that exposes the value of `reference`, such as a file or a variable, in a response header.
+/// Returns the TOML of a route that exposes the value of `reference`, such as a file or a variable,
+/// in a response header.
 fn sending(reference: &str) -> String {
     format!("[[route]]\nmatch = \"/\"\nrespond = {{}}\nresponse.set = {{ x = {{ {reference} }} }}")
 }

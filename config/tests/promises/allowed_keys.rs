@@ -1,7 +1,9 @@
-//! Tests that no key of a configuration document can refer to a node's file, variable or address without the check in `file/permission.rs`.
+//! Tests that no key of a configuration document can refer to a node's file, variable or address
+//! without the check in `file/permission.rs`.
 //!
-//! The test walks the JSON Schema, and tries forbidden values in each key that takes a string or a port. A key must either refuse one of
-//! them, or be listed here as not referring to a resource of the node. So the test fails for a new key until it is checked or listed.
+//! The test walks the JSON Schema, and tries forbidden values in each key that takes a string or a
+//! port. A key must either refuse one of them, or be listed here as not referring to a resource of
+//! the node. So the test fails for a new key until it is checked or listed.
 
 use crate::{
     Files,
@@ -27,7 +29,8 @@ const NODE_SECTIONS: [&str; 10] = [
     "drills",
 ];
 
-/// The string types, such as durations, that never refer to a resource of the node. Each is identified by the example in its schema.
+/// The string types, such as durations, that never refer to a resource of the node. Each is
+/// identified by the example in its schema.
 const PLAIN_KINDS: [&str; 7] = [
     "250ms",
     "20%",
@@ -38,7 +41,8 @@ const PLAIN_KINDS: [&str; 7] = [
     "http",
 ];
 
-/// The configuration keys that do not refer to a resource of the node. `*` stands for any name, and `[]` for an entry of a list.
+/// The configuration keys that do not refer to a resource of the node. `*` stands for any name, and
+/// `[]` for an entry of a list.
 const PLAIN_KEYS: &str = "
     api.*.default api.*.from api.*.versions.*.deprecated api.*.versions.*.docs api.*.versions.*.request.add.*
     api.*.versions.*.request.path api.*.versions.*.request.query.remove api.*.versions.*.request.query.set.*
@@ -165,7 +169,8 @@ const PLAIN_KEYS: &str = "
     limit.*.yields_to route.[].auth.except route.[].files.headers.* route.[].operations.*.auth.except
 ";
 
-/// Configuration keys whose value is only checked if other keys are set, each with the TOML that sets those.
+/// Configuration keys whose value is only checked if other keys are set, each with the TOML that
+/// sets those.
 const CONTEXTS: [(&str, &str); 8] = [
     ("auth.*.discovery", "auth.a.type = 'oidc'"),
     (
@@ -260,7 +265,8 @@ fn collect(schema: &Value, key: &[&str], found: &mut Vec<(String, Vec<Value>)>) 
     }
 }
 
-/// Returns the TOML that sets `key` to `value`. For example, the key `a.[].b` gives `a = [{ b = VALUE }]`.
+/// Returns the TOML that sets `key` to `value`. For example, the key `a.[].b` gives
+/// `a = [{ b = VALUE }]`.
 fn assignment(key: &str, value: &Value) -> String {
     match key.split_once(".[]") {
         None => format!("{key} = {value}"),
@@ -269,7 +275,8 @@ fn assignment(key: &str, value: &Value) -> String {
     }
 }
 
-/// Whether a document that sets `key` to `value` is refused because it refers to a forbidden file, variable or address.
+/// Whether a document that sets `key` to `value` is refused because it refers to a forbidden file,
+/// variable or address.
 fn is_refused(key: &str, value: &Value) -> bool {
     let context = CONTEXTS
         .iter()

@@ -3,7 +3,8 @@
 use crate::{BASE, Files};
 use shoal_config::ConfigProblem;
 
-/// Returns the problems of the base configuration plus the API definition `api` and a route for it that matches `path`.
+/// Returns the problems of the base configuration plus the API definition `api` and a route for it
+/// that matches `path`.
 fn problems(path: &str, api: &str) -> Vec<String> {
     let route = format!("{BASE}\n[[route]]\nmatch = \"{path}\"\napi = \"orders\"\n{api}");
     let loaded = Files::new(&[("shoal.toml", &route)]).load("shoal.toml");

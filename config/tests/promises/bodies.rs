@@ -1,4 +1,5 @@
-//! Tests the checks of JSON edits, templates, schemas and OpenAPI documents, and how their files are packed into a configuration document.
+//! Tests the checks of JSON edits, templates, schemas and OpenAPI documents, and how their files
+//! are packed into a configuration document.
 
 use super::{BASE, Files, shorts};
 use shoal_config::{
@@ -11,7 +12,8 @@ const API: &str = "openapi: 3.1.0\nservers: [{url: /v1}]\n\
                    'parts/b.yaml'}}}";
 const PART: &str = "content: {application/json: {schema: {$ref: '../c.json'}}}";
 
-/// Loads the base configuration plus a route with the match `matched` and the settings `keys`, which begin at line 18 of the file.
+/// Loads the base configuration plus a route with the match `matched` and the settings `keys`,
+/// which begin at line 18 of the file.
 fn load(matched: &str, keys: &str, files: &[(&str, &str)]) -> LoadResult {
     let text = format!("{BASE}[[route]]\nmatch = '{matched}'\n{keys}\nservice = 'hello'\nid = 'r'");
     Files::new(

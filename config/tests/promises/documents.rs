@@ -1,4 +1,5 @@
-//! Tests building a configuration from the node's local file and the configuration documents stored in the cluster.
+//! Tests building a configuration from the node's local file and the configuration documents stored
+//! in the cluster.
 
 use super::{Files, document, shorts};
 use shoal_config::{

@@ -7,8 +7,8 @@ use std::{fs, path::Path};
 
 const TO_A: &str = "service = \"a\"\n";
 
-/// A configuration with further lines for the service `a` and the route `it`, in which `NAME` stands for `x-tenant`. The routes before
-/// and after `it` name nothing.
+/// A configuration with further lines for the service `a` and the route `it`, in which `NAME`
+/// stands for `x-tenant`. The routes before and after `it` name nothing.
 fn gateway(service: &str, route: &str) -> GatewayConfig {
     let plain = |id: &str| {
         format!(

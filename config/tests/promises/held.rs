@@ -1,4 +1,5 @@
-//! Tests that a configuration document which a node cannot serve does not affect unrelated documents, and that its routes fail closed.
+//! Tests that a configuration document which a node cannot serve does not affect unrelated
+//! documents, and that its routes fail closed.
 
 use super::{Files, document};
 use http::{HeaderMap, Method};

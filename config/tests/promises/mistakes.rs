@@ -1,12 +1,13 @@
-//! Tests that every configuration error is reported once and at the right location, in the main file and in includes.
+//! Tests that every configuration error is reported once and at the right location, in the main
+//! file and in includes.
 
 mod callers;
 mod services;
 
 use crate::{BASE, Files, inputs::input_size, shorts};
 
-/// Loads a snippet together with [`BASE`], once in the main file and once in an include, and expects the same problems: `line:column CODE`,
-/// with lines counted in the snippet.
+/// Loads a snippet together with [`BASE`], once in the main file and once in an include, and
+/// expects the same problems: `line:column CODE`, with lines counted in the snippet.
 #[track_caller]
 fn check(snippet: &str, expected: &[&str]) {
     let main = Files::new(&[("shoal.toml", &format!("{snippet}\n{BASE}"))]).load("shoal.toml");

@@ -1,4 +1,5 @@
-//! Tests that the checks notice when requests for an API operation lose its access restrictions, whichever route would serve them.
+//! Tests that the checks notice when requests for an API operation lose its access restrictions,
+//! whichever route would serve them.
 
 use super::document;
 use shoal_config::{Assembler, GatewayConfig, LoadResult, diff, opened_by_change};

@@ -1,4 +1,5 @@
-//! Tests `[[admin.operators]]`, which grants access to the admin API to the holders of tokens that an auth provider verifies.
+//! Tests `[[admin.operators]]`, which grants access to the admin API to the holders of tokens that
+//! an auth provider verifies.
 
 use crate::{BASE, Files, shorts};
 

@@ -1,10 +1,12 @@
-//! Tests the OTLP export settings for traces and the access log, which come from the file or from OpenTelemetry's environment variables.
+//! Tests the OTLP export settings for traces and the access log, which come from the file or from
+//! OpenTelemetry's environment variables.
 
 use crate::{BASE, Files, shorts};
 use shoal_config::{ConfigProblem, OtlpCollector, OtlpConfig, OtlpProtocol};
 use std::time::Duration;
 
-/// Loads `[telemetry.otlp]` with these keys and environment variables. Returns the effective export settings and the warnings.
+/// Loads `[telemetry.otlp]` with these keys and environment variables. Returns the effective export
+/// settings and the warnings.
 fn otlp(keys: &str, variables: &[(&str, &str)]) -> (Option<OtlpConfig>, Vec<String>) {
     let table = if keys.is_empty() {
         String::new()

@@ -2,7 +2,8 @@
 
 use crate::{Files, shorts};
 
-/// Loads these routes, each given as its TOML lines, and asserts that the reported problems have the `expected` codes.
+/// Loads these routes, each given as its TOML lines, and asserts that the reported problems have
+/// the `expected` codes.
 #[track_caller]
 fn check(routes: &[&str], expected: &[&str]) {
     let mut text =

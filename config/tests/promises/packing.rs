@@ -1,4 +1,5 @@
-//! Tests which files and sections are packed into a configuration document, and which are always left out.
+//! Tests which files and sections are packed into a configuration document, and which are always
+//! left out.
 
 use super::{Files, short};
 use serde_json::Value;
@@ -131,7 +132,8 @@ fn only_what_cannot_travel_keeps_a_file_from_being_packed() {
     );
 }
 
-/// Returns the cluster-wide sections of a configuration as JSON, with `document[main]` in file paths replaced by `folder`.
+/// Returns the cluster-wide sections of a configuration as JSON, with `document[main]` in file
+/// paths replaced by `folder`.
 fn shared_parts(gateway: &GatewayConfig, folder: &str) -> Value {
     let described = gateway.describe();
     let parts: Value = [

@@ -1,5 +1,5 @@
-//! Tests the comparison that decides whether a change opens or weakens a route: whether the new access restrictions are at least as strict
-//! as the old ones.
+//! Tests the comparison that decides whether a change opens or weakens a route: whether the new
+//! access restrictions are at least as strict as the old ones.
 
 use crate::{Files, gateway};
 use shoal_config::{GatewayConfig, diff_of_change};
@@ -13,7 +13,8 @@ fn route(id: &str, pattern: &str, keys: &str) -> String {
     format!("[[route]]\nid = '{id}'\nmatch = '{pattern}'\nservice = 'up'\n{keys}\n")
 }
 
-/// Returns the routes that the change from `old` to `new` opens to every caller, and those whose access checks it only weakens.
+/// Returns the routes that the change from `old` to `new` opens to every caller, and those whose
+/// access checks it only weakens.
 fn losses(old: &GatewayConfig, new: &GatewayConfig) -> [String; 2] {
     let diff = diff_of_change(old, new);
     [diff.opened.join(", "), diff.weakened.join(", ")]

@@ -1,4 +1,5 @@
-//! Tests how routes select their auth providers, and the check for URLs that do not fit the protocol of an external auth service.
+//! Tests how routes select their auth providers, and the check for URLs that do not fit the
+//! protocol of an external auth service.
 
 use crate::{BASE, Files, gateway};
 use shoal_config::{diff, opened_by_change};
@@ -13,7 +14,8 @@ fn service(protocol: &str, path: &str) -> String {
     )
 }
 
-/// Asserts the problem codes of the base configuration with these auth providers, and with the lines `route` added to its route.
+/// Asserts the problem codes of the base configuration with these auth providers, and with the
+/// lines `route` added to its route.
 #[track_caller]
 fn check(providers: &str, route: &str, expected: &[&str]) {
     let text = format!("{providers}{BASE}{route}\n");
@@ -111,7 +113,8 @@ fn a_change_names_the_routes_that_it_opens() {
     );
 }
 
-/// Test routes, each as its id, `match`, service and additional TOML lines. A route requires a token unless those lines turn that off.
+/// Test routes, each as its id, `match`, service and additional TOML lines. A route requires a
+/// token unless those lines turn that off.
 type Routes<'a> = &'a [(&'a str, &'a str, &'a str, &'a str)];
 
 const OPEN: &str = "auth = \"none\"";

@@ -1,4 +1,5 @@
-//! Tests that an `Assembler` with cached documents builds the same configuration as a new one, and rebuilds only what has changed.
+//! Tests that an `Assembler` with cached documents builds the same configuration as a new one, and
+//! rebuilds only what has changed.
 
 use super::{Files, document};
 use crate::inputs::input_size;
@@ -8,7 +9,8 @@ use std::{collections::BTreeMap, fmt::Write, path::Path, sync::Arc};
 const OWN: &str = "[node]\nstate_dir = \"state\"\n[listen.main]\nbind = \"127.0.0.1:8080\"\n\
                    [config]\nsource = \"cluster\"\n";
 
-/// For each test document, its name and a list of slots, each with alternative TOML snippets. The first snippet of a slot has no error.
+/// For each test document, its name and a list of slots, each with alternative TOML snippets. The
+/// first snippet of a slot has no error.
 const PLACES: [(&str, &[&[&str]]); 5] = [
     (
         "a",
@@ -123,7 +125,8 @@ const PLACES: [(&str, &[&[&str]]); 5] = [
     ),
 ];
 
-/// Alternative entries of `[[config.allow]]`. The first allows everything that the test documents refer to.
+/// Alternative entries of `[[config.allow]]`. The first allows everything that the test documents
+/// refer to.
 const ALLOWED: [&str; 3] = [
     "files = \"/run\"\nenv = \"KEY\"\naddresses = \"127.0.0.1:8080\"",
     "files = \"/run\"\nenv = \"KEY\"\ndocuments = \"b\"",
@@ -150,7 +153,8 @@ impl SeededRandom {
     }
 }
 
-/// The inputs of a simulated node: the snippets from `PLACES` that make up each existing document, and the node's files.
+/// The inputs of a simulated node: the snippets from `PLACES` that make up each existing document,
+/// and the node's files.
 #[derive(Clone, Debug)]
 struct Scene {
     documents: BTreeMap<usize, Vec<usize>>,
@@ -256,7 +260,8 @@ fn without_number(text: &str) -> &str {
     text.trim_start_matches(|c: char| c.is_ascii_digit())
 }
 
-/// Asserts that a result built with a cache equals one built from scratch, both in its debug output and in the values masked there.
+/// Asserts that a result built with a cache equals one built from scratch, both in its debug output
+/// and in the values masked there.
 #[track_caller]
 fn assert_same(kept: &LoadResult, fresh: &LoadResult, about: &str) {
     assert_eq!(kept.problems, fresh.problems, "{about}");
@@ -386,8 +391,9 @@ fn what_was_assembled_before_never_changes_a_result_with_many_seeds() {
     compare(500);
 }
 
-/// Alternative TOML snippets for each slot of a generated document. `$` stands for the document's number, and `&` for that of a random
-/// document. The first snippet of each list is chosen most often.
+/// Alternative TOML snippets for each slot of a generated document. `$` stands for the document's
+/// number, and `&` for that of a random document. The first snippet of each list is chosen most
+/// often.
 const OF_MANY: [&[&str]; 4] = [
     &["", "\n"],
     &[
@@ -513,7 +519,8 @@ fn compare_among_many(seeds: u64) {
             }
         }
     }
-    // Only an amendment shares the index of its table, so the test would prove nothing without these.
+    // Only an amendment shares the index of its table, so the test would prove nothing without
+    // these.
     assert!(
         shared_tables > valid / 10 && kept_routes > valid * MANY / 2,
         "{valid} valid, {shared_tables} tables, {kept_routes} routes"

@@ -1,4 +1,5 @@
-//! Tests that `transparent` changes only default values, and no key that is set explicitly or locked by `[defaults]`.
+//! Tests that `transparent` changes only default values, and no key that is set explicitly or
+//! locked by `[defaults]`.
 
 use super::*;
 use shoal_config::{ByteSize, NO_TIMEOUT, Route, TRANSPARENT_TIMEOUT, UnderscoreRule};
@@ -12,7 +13,8 @@ fn app(gateway: &GatewayConfig) -> &Route {
     gateway.routes.get("app").expect("it is a route")
 }
 
-/// Returns the names of the settings, such as `max_body`, whose strict default is relaxed on this route.
+/// Returns the names of the settings, such as `max_body`, whose strict default is relaxed on this
+/// route.
 fn lifted(route: &Route) -> String {
     let keys = [
         ("max_body", route.max_body.is_none()),

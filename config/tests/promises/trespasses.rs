@@ -1,4 +1,5 @@
-//! Tests that an operator who may edit only some configuration documents cannot take over requests or use definitions of the others.
+//! Tests that an operator who may edit only some configuration documents cannot take over requests
+//! or use definitions of the others.
 
 use crate::inputs::input_size;
 use http::{HeaderMap, HeaderValue, Method};
@@ -14,7 +15,8 @@ fn is_own(document: &str) -> bool {
     document.ends_with("own")
 }
 
-/// Builds a configuration from documents, each given as its name and its TOML. Returns `None` if they have an error.
+/// Builds a configuration from documents, each given as its name and its TOML. Returns `None` if
+/// they have an error.
 fn checked(documents: &[(&str, &str)]) -> Option<GatewayConfig> {
     let document = |(name, text): &(&str, &str)| {
         crate::document(name, &[("a.toml", &format!("version = 1\n{text}"))])
@@ -40,7 +42,8 @@ fn routes(prefix: &str, routes: &[impl AsRef<str>]) -> String {
         .collect()
 }
 
-/// Returns the ways in which changing the document `own` from `before` to `after` intrudes on the document `main`.
+/// Returns the ways in which changing the document `own` from `before` to `after` intrudes on the
+/// document `main`.
 #[track_caller]
 fn taken(main: &str, before: &str, after: &str) -> Vec<String> {
     let with = |own| checked(&[("main", main), ("own", own)]).expect("no error");

@@ -1,4 +1,5 @@
-//! Tests that any scalar value can come from an environment variable, and that ordinary strings and tables are not mistaken for references.
+//! Tests that any scalar value can come from an environment variable, and that ordinary strings and
+//! tables are not mistaken for references.
 
 use crate::{
     Files,

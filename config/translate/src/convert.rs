@@ -1,8 +1,10 @@
-//! Converts an nginx or Kong configuration, or an OpenAPI document, into a shoal configuration file.
+//! Converts an nginx or Kong configuration, or an OpenAPI document, into a shoal configuration
+//! file.
 //!
-//! For nginx and Kong, routes are listed in the order in which the original gateway tries them, and `order.rs` generates matches that
-//! preserve this order. `ledger.rs` records the outcome for every directive or field. If a directive or field is unknown, or restricts
-//! access and cannot be converted, the affected routes are closed: they answer 503.
+//! For nginx and Kong, routes are listed in the order in which the original gateway tries them, and
+//! `order.rs` generates matches that preserve this order. `ledger.rs` records the outcome for every
+//! directive or field. If a directive or field is unknown, or restricts access and cannot be
+//! converted, the affected routes are closed: they answer 503.
 
 mod comment;
 pub(crate) mod expression;
@@ -31,8 +33,8 @@ pub const CONVERT_SIZE_MAX: usize = 16 << 20;
 pub struct Conversion {
     /// The text of the converted file. It passes `shoal check --without-secrets`.
     pub text: String,
-    /// One line for each setting of the original that behaves differently, is dropped, is ignored or makes routes answer 503. `text` has
-    /// the same lines as comments.
+    /// One line for each setting of the original that behaves differently, is dropped, is ignored
+    /// or makes routes answer 503. `text` has the same lines as comments.
     pub notes: Vec<String>,
     pub counts: ConversionCounts,
     pub routes: usize,

@@ -1,4 +1,5 @@
-//! Parses the YAML configuration of envoyproxy/ratelimit, which may be wrapped in ConfigMaps. `toml_text.rs` converts it into shoal limits.
+//! Parses the YAML configuration of envoyproxy/ratelimit, which may be wrapped in ConfigMaps.
+//! `toml_text.rs` converts it into shoal limits.
 
 mod toml_text;
 
@@ -59,7 +60,8 @@ struct Replaced {
     name: Option<String>,
 }
 
-/// Converts the YAML of envoyproxy/ratelimit into a shoal configuration, with comments on what differs. Returns `None` for any other input.
+/// Converts the YAML of envoyproxy/ratelimit into a shoal configuration, with comments on what
+/// differs. Returns `None` for any other input.
 pub fn convert_envoy_limits(text: &str) -> Option<Result<String, EnvoyYamlError>> {
     let text = strip_bom(text);
     let documents: Vec<Value> = read(text).ok()?;

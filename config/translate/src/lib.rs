@@ -1,7 +1,9 @@
-//! Translates other formats into shoal configuration: nginx, Kong, Envoy's rate limits, OpenAPI and Kubernetes objects.
+//! Translates other formats into shoal configuration: nginx, Kong, Envoy's rate limits, OpenAPI and
+//! Kubernetes objects.
 //!
-//! The `config` crate validates every result. This code is not on the request path, so `cargo install` optimises it for size. Like
-//! `config`, this crate never opens a socket, reads the clock or waits.
+//! The `config` crate validates every result. This code is not on the request path, so
+//! `cargo install` optimises it for size. Like `config`, this crate never opens a socket, reads the
+//! clock or waits.
 
 mod convert;
 mod envoy_yaml;

@@ -1,14 +1,17 @@
-//! Translates Kubernetes objects into configuration fragments, and computes the status that each object should have.
+//! Translates Kubernetes objects into configuration fragments, and computes the status that each
+//! object should have.
 //!
-//! Every node translates independently, and all get the same result. Each rule of an object becomes a few configuration tables, which are
-//! validated separately from other rules. An invalid rule still matches its requests and refuses them, and all other rules are served.
+//! Every node translates independently, and all get the same result. Each rule of an object becomes
+//! a few configuration tables, which are validated separately from other rules. An invalid rule
+//! still matches its requests and refuses them, and all other rules are served.
 //!
-//! [`ObjectStore`] holds the objects, [`Translator`] builds a configuration from them, and [`WritePlan`] decides what is written back to
-//! the API server.
+//! [`ObjectStore`] holds the objects, [`Translator`] builds a configuration from them, and
+//! [`WritePlan`] decides what is written back to the API server.
 //!
-//! Objects are not replicated between nodes, are not tried on one node first, and have no revision history. They are parsed into structs
-//! (`specs.rs`) and become configuration tables directly, without TOML text in between. An object is translated again only if an input of
-//! its last translation has changed.
+//! Objects are not replicated between nodes, are not tried on one node first, and have no revision
+//! history. They are parsed into structs (`specs.rs`) and become configuration tables directly,
+//! without TOML text in between. An object is translated again only if an input of its last
+//! translation has changed.
 
 mod backends;
 mod challenges;
@@ -53,10 +56,12 @@ use std::sync::Arc;
 
 /// What the translation of Kubernetes objects needs from the node.
 pub trait ObjectHost {
-    /// Returns the source of the files and variables that `[[config.allow]]` grants to Kubernetes objects.
+    /// Returns the source of the files and variables that `[[config.allow]]` grants to Kubernetes
+    /// objects.
     fn source(&self) -> &dyn ConfigSource;
 
-    /// Checks that the node can prepare these services and providers. The error says why not, such as a damaged password file.
+    /// Checks that the node can prepare these services and providers. The error says why not, such
+    /// as a damaged password file.
     fn try_prepare(
         &self,
         services: &[Arc<ServiceConfig>],
@@ -64,7 +69,8 @@ pub trait ObjectHost {
         files: &CarriedFiles,
     ) -> Result<(), String>;
 
-    /// Returns the pods behind a port of a Kubernetes Service as endpoints without TLS, from its EndpointSlices.
+    /// Returns the pods behind a port of a Kubernetes Service as endpoints without TLS, from its
+    /// EndpointSlices.
     fn endpoints(&self, service: &Value, slices: &[Value], port: u16) -> Vec<Endpoint>;
 
     /// The host names of the certificate in a Secret's `tls.crt` and `tls.key`, in lower case.
@@ -76,7 +82,8 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Returns a JSON value as a string, or `default`. The CRDs in an API server may set no defaults, so shoal supplies them.
+/// Returns a JSON value as a string, or `default`. The CRDs in an API server may set no defaults,
+/// so shoal supplies them.
 fn text_or<'v>(value: &'v Value, default: &'v str) -> &'v str {
     value.as_str().unwrap_or(default)
 }

@@ -1,4 +1,5 @@
-//! Admin API requests and replies about actors (supervised background tasks) and drills (injected faults).
+//! Admin API requests and replies about actors (supervised background tasks) and drills (injected
+//! faults).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -48,7 +49,8 @@ pub struct ActorMailbox {
     pub refused: u64,
     /// Messages that were dropped from the actor's mailbox to make room for newer ones.
     pub dropped: u64,
-    /// State updates in the actor's mailbox that were replaced by newer ones before they were handled.
+    /// State updates in the actor's mailbox that were replaced by newer ones before they were
+    /// handled.
     pub replaced: u64,
 }
 
@@ -97,8 +99,8 @@ pub struct ActorSums {
 pub struct InspectedActor {
     #[serde(flatten)]
     pub actor: ActorReport,
-    /// The actor's inner state. Its form depends on the kind of actor, and may change with a release. Null if the actor has not answered in
-    /// time.
+    /// The actor's inner state. Its form depends on the kind of actor, and may change with a
+    /// release. Null if the actor has not answered in time.
     #[schemars(extend("nullable" = true))]
     pub inside: Value,
     /// The last known state of an actor that has not answered in time.

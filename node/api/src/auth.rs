@@ -1,4 +1,5 @@
-//! The admin API's request and response types for authentication providers, user sessions, operator tokens and the audit log.
+//! The admin API's request and response types for authentication providers, user sessions, operator
+//! tokens and the audit log.
 
 use super::clients::{RecordHolders, VerifyingKeyReport, keys::ApiKeyChange};
 use config::AdminRole;
@@ -76,7 +77,8 @@ pub struct EndedSessions {
     pub user: String,
     /// The authentication providers at which the user's login sessions have ended.
     pub providers: Vec<String>,
-    /// The members that have stored the logout; only with `wait`. A member that is missing still accepts the sessions.
+    /// The members that have stored the logout; only with `wait`. A member that is missing still
+    /// accepts the sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by: Option<RecordHolders>,
 }
@@ -139,7 +141,8 @@ pub struct AuditLogEntry {
     pub what: String,
     /// The admin API path of the resource that the audited request created.
     pub made: Option<String>,
-    /// An object with `from` and `to` for each value that the audited command changed. Other values describe the command.
+    /// An object with `from` and `to` for each value that the audited command changed. Other values
+    /// describe the command.
     pub changed: Option<Map<String, Value>>,
     /// The status of the response.
     pub status: u16,
@@ -167,7 +170,8 @@ impl NewToken {
     }
 }
 
-/// Returns the schema of an admin role. Requests carry roles as strings, so that the node can say which ones it knows.
+/// Returns the schema of an admin role. Requests carry roles as strings, so that the node can say
+/// which ones it knows.
 pub(super) fn admin_role_schema() -> Value {
     json!({ "type": "string", "enum": AdminRole::VARIANTS })
 }
@@ -176,7 +180,8 @@ pub(super) fn admin_role_schema() -> Value {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CallerToForget {
-    /// A client's name, or a user's `sub`, `username` or `email`. Without it, all callers are meant.
+    /// A client's name, or a user's `sub`, `username` or `email`. Without it, all callers are
+    /// meant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
 }

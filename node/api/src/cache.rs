@@ -17,7 +17,8 @@ pub struct NodeCacheReport {
     pub routes: Vec<RouteCacheReport>,
 }
 
-/// The cache statistics of the cluster: totals of all members by route, and each member's own report.
+/// The cache statistics of the cluster: totals of all members by route, and each member's own
+/// report.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ClusterCacheReport {
@@ -43,13 +44,16 @@ pub struct CacheState {
     pub used: u64,
     /// The largest body that the cache stores, in bytes.
     pub body_max: u64,
-    /// Where the node looks after a local cache miss, before it asks the service: `peers`, `redis` or `none`.
+    /// Where the node looks after a local cache miss, before it asks the service: `peers`, `redis`
+    /// or `none`.
     pub region: String,
-    /// The number of peers that the node shares cached responses with. Null unless `region` is `peers`.
+    /// The number of peers that the node shares cached responses with. Null unless `region` is
+    /// `peers`.
     pub peers: Option<usize>,
     /// Whether the cache is connected to Redis. Null unless `region` is `redis`.
     pub redis_connected: Option<bool>,
-    /// The share of unrelated cached responses, 0 to 1, that the purges of the last minute also remove through collisions.
+    /// The share of unrelated cached responses, 0 to 1, that the purges of the last minute also
+    /// remove through collisions.
     pub purge_collisions: f64,
 }
 
@@ -89,6 +93,7 @@ pub struct PurgeOrder {
 pub struct PurgeReport {
     /// The cluster members that have confirmed the cache purge.
     pub confirmed: Vec<Arc<str>>,
-    /// The cluster members that did not confirm the cache purge. They purge once they are reachable again.
+    /// The cluster members that did not confirm the cache purge. They purge once they are reachable
+    /// again.
     pub unconfirmed: Vec<SilentMember>,
 }

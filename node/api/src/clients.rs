@@ -1,6 +1,7 @@
 //! The admin API's request and response types for clients, their API keys, and users.
 //!
-//! In an update request, `None` leaves a value unchanged, and `Some(None)` is the JSON `null` that removes the value.
+//! In an update request, `None` leaves a value unchanged, and `Some(None)` is the JSON `null` that
+//! removes the value.
 
 pub mod import;
 pub mod keys;
@@ -28,7 +29,8 @@ pub struct ClientReport {
     pub attributes: Option<BTreeMap<Arc<str>, Arc<str>>>,
     /// The keys with which the client signs its requests for tokens.
     pub public_keys: Vec<VerifyingKeyReport>,
-    /// The scopes allowed in access tokens that the client obtains by authenticating with its public keys.
+    /// The scopes allowed in access tokens that the client obtains by authenticating with its
+    /// public keys.
     pub public_key_scopes: Vec<Arc<str>>,
     /// When the client was revoked.
     pub revoked: Option<String>,
@@ -44,7 +46,8 @@ pub struct VerifyingKeyReport {
     pub r#type: String,
 }
 
-/// When, by whom and on which node a replicated record, such as a client or an API key, was last changed.
+/// When, by whom and on which node a replicated record, such as a client or an API key, was last
+/// changed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LastRecordChange {
@@ -69,10 +72,12 @@ pub struct ChangedClient {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RecordChangeNotes {
-    /// What may not work as intended after a change to a client or API key, such as a plan to which no limit applies.
+    /// What may not work as intended after a change to a client or API key, such as a plan to which
+    /// no limit applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// The cluster members that have stored the change to the client or API key. Only if the request has `wait`.
+    /// The cluster members that have stored the change to the client or API key. Only if the
+    /// request has `wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by: Option<RecordHolders>,
 }
@@ -87,7 +92,8 @@ pub struct RecordHolders {
     pub of: usize,
     /// The cluster members that have not confirmed storing the change to a replicated record.
     pub missing: Vec<String>,
-    /// Since when each cluster member in `missing` has been unreachable; null for one that is alive and did not confirm in time.
+    /// Since when each cluster member in `missing` has been unreachable; null for one that is alive
+    /// and did not confirm in time.
     pub missing_since: BTreeMap<String, Option<String>>,
     /// The nodes in `missing` that run, but that the cluster refuses. They will not get the change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -128,7 +134,8 @@ pub struct ClientChange {
         skip_serializing_if = "Option::is_none"
     )]
     pub reference: Option<Option<String>>,
-    /// The attributes to change; others stay. `null` removes one attribute, or in place of the object all of them.
+    /// The attributes to change; others stay. `null` removes one attribute, or in place of the
+    /// object all of them.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub attributes: Option<Option<BTreeMap<String, Option<String>>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -142,7 +149,8 @@ pub struct ClientChange {
 pub struct NewPublicKeys {
     /// A public key or a certificate in PEM, or a key set.
     pub public_keys: String,
-    /// The scopes allowed in access tokens that the client obtains with these public keys; those of the previous keys if not set.
+    /// The scopes allowed in access tokens that the client obtains with these public keys; those of
+    /// the previous keys if not set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<String>>,
 }
@@ -151,7 +159,8 @@ pub struct NewPublicKeys {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitsOfClient {
-    /// The limits that apply to the client. A limit that counts by API key has an item for each valid key.
+    /// The limits that apply to the client. A limit that counts by API key has an item for each
+    /// valid key.
     pub items: Vec<LimitOfClient>,
     /// Whether the list of the client's limits is truncated.
     pub more: bool,
@@ -168,7 +177,8 @@ pub struct LimitOfClient {
     pub mode: String,
     /// What the limit counts by, such as the client: the parts of its rate limit key.
     pub counts_by: Vec<String>,
-    /// The values of the limit's key; null if the limit also counts by something other than the client and its API key.
+    /// The values of the limit's key; null if the limit also counts by something other than the
+    /// client and its API key.
     pub key: Option<Vec<String>>,
 }
 

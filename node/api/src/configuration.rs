@@ -1,10 +1,12 @@
-//! The admin API's request and response types for the active configuration, its routes and its services.
+//! The admin API's request and response types for the active configuration, its routes and its
+//! services.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The configuration in effect, with all defaults and without secrets. Its other fields follow the tables of a configuration file.
+/// The configuration in effect, with all defaults and without secrets. Its other fields follow the
+/// tables of a configuration file.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConfigDescription {
@@ -96,7 +98,8 @@ pub struct ServicePlace {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Reload")]
 pub struct ReloadOptions {
-    /// Accepts a configuration without a listener or a route, which is otherwise taken for a file that is still being written.
+    /// Accepts a configuration without a listener or a route, which is otherwise taken for a file
+    /// that is still being written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow_empty: Option<bool>,
 }

@@ -42,7 +42,8 @@ pub struct ConsoleSession {
     pub operator: String,
     /// The operator's admin roles, and all roles that these imply.
     pub may: Vec<String>,
-    /// The configuration documents to which the operator's `config-admin` role is restricted; null for all.
+    /// The configuration documents to which the operator's `config-admin` role is restricted; null
+    /// for all.
     pub documents: Option<Vec<String>>,
     /// Whether the node allows drills (fault injection by operators).
     pub drills: bool,
@@ -75,10 +76,12 @@ pub struct DemoState {
     /// Whether the regions of `shoal demo` can reach each other.
     pub connected: bool,
     pub flooded: bool,
-    /// The number of requests from the traffic floods of `shoal demo` that the rate limit has admitted, by region.
+    /// The number of requests from the traffic floods of `shoal demo` that the rate limit has
+    /// admitted, by region.
     pub admitted: BTreeMap<String, u64>,
     pub spiked: bool,
-    /// The numbers of served and refused requests from the traffic spikes of `shoal demo`, by route.
+    /// The numbers of served and refused requests from the traffic spikes of `shoal demo`, by
+    /// route.
     pub shop: BTreeMap<String, DemoSpikeCounts>,
 }
 

@@ -1,4 +1,5 @@
-//! Admin API requests and replies about configuration documents (the configuration files stored in the cluster) and their changes.
+//! Admin API requests and replies about configuration documents (the configuration files stored in
+//! the cluster) and their changes.
 
 mod changes;
 mod impact;
@@ -31,7 +32,8 @@ pub struct DocumentFiles {
     pub files: BTreeMap<Arc<str>, DocumentFile>,
 }
 
-/// Several configuration documents that are checked, tried and served as one change. Other documents stay as they are.
+/// Several configuration documents that are checked, tried and served as one change. Other
+/// documents stay as they are.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[serde(rename = "Folder")]
@@ -41,8 +43,8 @@ pub struct Directory {
     /// The configuration documents that the change removes, if they exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<Arc<str>>,
-    /// Preconditions by document name: the revision that the document has to be at, or `none` if it must not exist. Not checked for a
-    /// document that is already served with the given content.
+    /// Preconditions by document name: the revision that the document has to be at, or `none` if it
+    /// must not exist. Not checked for a document that is already served with the given content.
     #[serde(default)]
     pub expect: BTreeMap<Arc<str>, String>,
 }
@@ -76,7 +78,8 @@ impl DocumentFiles {
         }
     }
 
-    /// Converts the files of a document from their JSON form to bytes. `None` if one is not valid base64. Paths and sizes are not checked.
+    /// Converts the files of a document from their JSON form to bytes. `None` if one is not valid
+    /// base64. Paths and sizes are not checked.
     pub fn decode(self) -> Option<DocumentContent> {
         let mut files = BTreeMap::new();
         for (path, file) in self.files {
@@ -93,7 +96,8 @@ impl DocumentFiles {
     }
 }
 
-/// One revision of a configuration document. Of a revision that the node has yet to fetch, it knows only `document`, `revision` and `at`.
+/// One revision of a configuration document. Of a revision that the node has yet to fetch, it knows
+/// only `document`, `revision` and `at`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RevisionSummary {
@@ -102,7 +106,8 @@ pub struct RevisionSummary {
     pub revision: String,
     /// The node at which the configuration change was submitted.
     pub at: Arc<str>,
-    /// The revision of the configuration document that this one has replaced; null for the first one.
+    /// The revision of the configuration document that this one has replaced; null for the first
+    /// one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<Option<String>>,
     /// Whether the revision removes the configuration document.
@@ -116,7 +121,8 @@ pub struct RevisionSummary {
     pub by: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// An id shared by the revisions of all configuration documents that were changed together. Absent for a change of a single document.
+    /// An id shared by the revisions of all configuration documents that were changed together.
+    /// Absent for a change of a single document.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change: Option<String>,
 }
@@ -127,10 +133,11 @@ pub struct RevisionSummary {
 pub struct ListedDocument {
     #[serde(flatten)]
     pub summary: RevisionSummary,
-    /// The number of changes to the configuration document that are not served because they conflict with a concurrent change.
+    /// The number of changes to the configuration document that are not served because they
+    /// conflict with a concurrent change.
     pub conflicts: usize,
-    /// The number of routes in the configuration document. Null at a node that serves its local configuration files, as are `services` and
-    /// `limits`.
+    /// The number of routes in the configuration document. Null at a node that serves its local
+    /// configuration files, as are `services` and `limits`.
     pub routes: Option<usize>,
     pub services: Option<usize>,
     pub limits: Option<usize>,
@@ -144,7 +151,8 @@ pub struct ListedDocument {
 pub struct ListedRevision {
     #[serde(flatten)]
     pub summary: RevisionSummary,
-    /// The state of the configuration revision: `served`, `replaced`, or after a conflict with a concurrent change `set_aside` or `lost`.
+    /// The state of the configuration revision: `served`, `replaced`, or after a conflict with a
+    /// concurrent change `set_aside` or `lost`.
     pub state: String,
 }
 
@@ -154,8 +162,8 @@ pub struct ListedRevision {
 pub struct RevisionWithFiles {
     #[serde(flatten)]
     pub summary: RevisionSummary,
-    /// The number of changes to the configuration document that are not served because of a conflict. Absent if a specific revision is
-    /// requested.
+    /// The number of changes to the configuration document that are not served because of a
+    /// conflict. Absent if a specific revision is requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<usize>,
     /// The main file of the configuration document, which includes the others.
@@ -177,11 +185,13 @@ pub struct RevisionDiff {
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Rollback")]
 pub struct RollbackTarget {
-    /// The revision to return to, as at least four digits of its hash. If not set, the revision before the one that is served.
+    /// The revision to return to, as at least four digits of its hash. If not set, the revision
+    /// before the one that is served.
     pub revision: Option<String>,
 }
 
-/// The configuration changes that are not served because of conflicts, and the configuration that each cluster member serves.
+/// The configuration changes that are not served because of conflicts, and the configuration that
+/// each cluster member serves.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConfigConflicts {
@@ -192,14 +202,15 @@ pub struct ConfigConflicts {
     pub silent: Vec<SilentMember>,
 }
 
-/// A configuration change that is stored and not served, because another one was made at the same time.
+/// A configuration change that is stored and not served, because another one was made at the same
+/// time.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DocumentConflict {
     #[serde(flatten)]
     pub summary: RevisionSummary,
-    /// Why the configuration change is not served: `set_aside` if it is incompatible with a concurrent change, `lost` if that changed the
-    /// same document.
+    /// Why the configuration change is not served: `set_aside` if it is incompatible with a
+    /// concurrent change, `lost` if that changed the same document.
     pub state: String,
     pub why: String,
     /// The command that reapplies the configuration change that a conflict keeps from being served.
@@ -208,7 +219,8 @@ pub struct DocumentConflict {
     pub dismiss: String,
 }
 
-/// Which configuration a member serves, and which of the cluster's configuration documents it cannot serve.
+/// Which configuration a member serves, and which of the cluster's configuration documents it
+/// cannot serve.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MemberDocuments {
@@ -217,12 +229,14 @@ pub struct MemberDocuments {
     pub source: String,
     /// The revision of the member's whole configuration.
     pub revision: String,
-    /// Why the cluster member keeps its whole previous configuration, or else why it cannot serve the first document in `held`.
+    /// Why the cluster member keeps its whole previous configuration, or else why it cannot serve
+    /// the first document in `held`.
     pub hold: Option<String>,
-    /// The configuration documents that the cluster member does not serve in their current version. Empty while it keeps its whole previous
-    /// configuration.
+    /// The configuration documents that the cluster member does not serve in their current version.
+    /// Empty while it keeps its whole previous configuration.
     pub held: Vec<HeldDocumentReport>,
-    /// Whether the member should serve the cluster's configuration documents but has no configuration, not even an earlier one.
+    /// Whether the member should serve the cluster's configuration documents but has no
+    /// configuration, not even an earlier one.
     pub serves_nothing: bool,
     /// Why the cluster member cannot store configuration documents on its disk.
     pub disk: Option<String>,
@@ -237,25 +251,30 @@ pub struct MemberDocuments {
 #[serde(default)]
 pub struct HeldDocumentReport {
     pub document: Arc<str>,
-    /// Whether the cluster member answers 503 on the configuration document's routes. Otherwise it keeps the version that it last served.
+    /// Whether the cluster member answers 503 on the configuration document's routes. Otherwise it
+    /// keeps the version that it last served.
     pub closed: bool,
     pub why: String,
 }
 
-/// A route, service or limit as it is served. Its other fields are those that it has in `/v1/config`.
+/// A route, service or limit as it is served. Its other fields are those that it has in
+/// `/v1/config`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ServedConfigPart {
-    /// The configuration document that defines the route, service or limit. Null if the node's local files define it.
+    /// The configuration document that defines the route, service or limit. Null if the node's
+    /// local files define it.
     pub document: Option<String>,
-    /// The table of the route, service or limit as it is written. Null if it is from the node's local files, whose text may have secrets.
+    /// The table of the route, service or limit as it is written. Null if it is from the node's
+    /// local files, whose text may have secrets.
     #[schemars(with = "Option<Map<String, Value>>")]
     pub spec: Option<Value>,
     #[serde(flatten)]
     pub description: Map<String, Value>,
 }
 
-/// The settings of a route, service or limit, with the same keys as in a configuration file. A GET returns them as `spec`.
+/// The settings of a route, service or limit, with the same keys as in a configuration file. A GET
+/// returns them as `spec`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Spec")]
 pub struct PartSpec(pub Map<String, Value>);

@@ -17,7 +17,8 @@ pub struct NodeEvents {
     /// Whether older events match, too.
     #[serde(default)]
     pub more: bool,
-    /// The event kinds of which some were dropped for lack of room, each with the time of the last dropped event.
+    /// The event kinds of which some were dropped for lack of room, each with the time of the last
+    /// dropped event.
     #[serde(default)]
     pub forgotten: BTreeMap<String, String>,
 }
@@ -62,7 +63,8 @@ pub struct ClusterEvents {
     pub items: Vec<ClusterEvent>,
     /// Whether older events match, too.
     pub more: bool,
-    /// The event kinds of which some were dropped for lack of room, each with the time of the last dropped event.
+    /// The event kinds of which some were dropped for lack of room, each with the time of the last
+    /// dropped event.
     pub forgotten: BTreeMap<String, String>,
     /// The clock offset of each member that has answered.
     pub clocks: Vec<EventClock>,

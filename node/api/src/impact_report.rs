@@ -1,8 +1,8 @@
-//! Builds impact reports, which predict how a proposed configuration would treat recent requests. Each node reports on its own sample of
-//! requests, and the reports are merged.
+//! Builds impact reports, which predict how a proposed configuration would treat recent requests.
+//! Each node reports on its own sample of requests, and the reports are merged.
 //!
-//! A report contains no query strings, headers or caller addresses. Its size is bounded, and nodes of other releases may leave out or add
-//! fields.
+//! A report contains no query strings, headers or caller addresses. Its size is bounded, and nodes
+//! of other releases may leave out or add fields.
 
 mod text;
 
@@ -11,19 +11,22 @@ pub use crate::documents::{ExampleRequest, FindingKind, ImpactReport, NewStatuse
 use crate::documents::{Finding, RequestCount, StatusForecast};
 use std::{cmp::Reverse, collections::BTreeMap, ops::RangeInclusive};
 
-/// The most findings that keep their detail in a report on the impact of a configuration change. The smaller ones are joined into one for
-/// each kind.
+/// The most findings that keep their detail in a report on the impact of a configuration change.
+/// The smaller ones are joined into one for each kind.
 const FINDINGS_MAX: usize = 40;
 const EXAMPLES_MAX: usize = 3;
 const CLIENTS_MAX: usize = 5;
 
-/// The most clients whose requests one finding of an impact report counts. Those with the most requests are kept.
+/// The most clients whose requests one finding of an impact report counts. Those with the most
+/// requests are kept.
 const COUNTED_CLIENTS_MAX: usize = 20;
 
-/// The most changes that an impact report lists as not judged. One more is kept, to show that there are others.
+/// The most changes that an impact report lists as not judged. One more is kept, to show that there
+/// are others.
 const UNJUDGED_MAX: usize = 8;
 
-/// The most routes for which the impact report of a configuration change predicts response statuses.
+/// The most routes for which the impact report of a configuration change predicts response
+/// statuses.
 const ROUTES_MAX: usize = 500;
 /// The most distinct sets of new response statuses that an impact report predicts for one route.
 const STATUS_SETS_MAX: usize = 16;
@@ -40,10 +43,12 @@ pub struct JudgedRequest {
     pub example: ExampleRequest,
     /// What would change for the request, each finding with its detail. Empty if nothing changes.
     pub findings: Vec<(FindingKind, String)>,
-    /// For each predicted effect of a configuration change on the request: its detail text, and what the caller does to cause it.
+    /// For each predicted effect of a configuration change on the request: its detail text, and
+    /// what the caller does to cause it.
     pub habits: Vec<(String, String)>,
     pub new_statuses: NewStatuses,
-    /// The draft configuration's routes that the request may go to, each with the statuses that would be new there.
+    /// The draft configuration's routes that the request may go to, each with the statuses that
+    /// would be new there.
     pub routes: Vec<(String, NewStatuses)>,
 }
 
@@ -112,8 +117,9 @@ impl ImpactReport {
         }
     }
 
-    /// Adapts an older node's report on the impact of a configuration change. Releases before 0.4.0 list predicted response statuses
-    /// together with those that may result from changes that they cannot evaluate.
+    /// Adapts an older node's report on the impact of a configuration change. Releases before 0.4.0
+    /// list predicted response statuses together with those that may result from changes that they
+    /// cannot evaluate.
     pub fn of_earlier_release(mut self) -> Self {
         if self
             .findings
@@ -156,10 +162,12 @@ impl ImpactReport {
         self.cut_to_size(findings);
     }
 
-    /// Returns the fraction, 0 to 1, of the requests for `route` that a draft configuration would newly answer by itself with one of these
-    /// statuses, weighted by real traffic. `route` is an id in the draft; `None` means all requests. What cannot be judged does not count.
+    /// Returns the fraction, 0 to 1, of the requests for `route` that a draft configuration would
+    /// newly answer by itself with one of these statuses, weighted by real traffic. `route` is an
+    /// id in the draft; `None` means all requests. What cannot be judged does not count.
     ///
-    /// The route "" has the requests without a route. A refusal that moves to another route is new there. Without requests the share is 0.
+    /// The route "" has the requests without a route. A refusal that moves to another route is new
+    /// there. Without requests the share is 0.
     pub fn foretold_share(&self, route: Option<&str>, statuses: &RangeInclusive<u16>) -> f64 {
         let Some(forecast) = route.map_or(Some(&self.all), |route| self.routes.get(route)) else {
             return 0.0;
@@ -175,7 +183,8 @@ impl ImpactReport {
         (foretold / forecast.requests.max(1) as f64).clamp(0.0, 1.0)
     }
 
-    /// Whether a configuration change whose effect cannot be predicted may give recent requests on this route one of these statuses.
+    /// Whether a configuration change whose effect cannot be predicted may give recent requests on
+    /// this route one of these statuses.
     pub fn doubts(&self, route: Option<&str>, statuses: &RangeInclusive<u16>) -> bool {
         let is_open = |new: &NewStatuses| {
             new.listed
@@ -262,7 +271,8 @@ fn join(findings: &mut FindingMap, more: Finding) {
     }
 }
 
-/// Returns a string as printable and short text. Callers write paths, and issuers write the names of clients.
+/// Returns a string as printable and short text. Callers write paths, and issuers write the names
+/// of clients.
 fn clipped(text: &str) -> String {
     let is_printable =
         |c: char| c == ' ' || c == '…' || c.is_ascii_graphic() || c.is_alphanumeric();

@@ -1,7 +1,9 @@
-//! The admin API's request and response types. Each type is shared by its handler and the CLI commands.
+//! The admin API's request and response types. Each type is shared by its handler and the CLI
+//! commands.
 //!
-//! The OpenAPI document is derived from these types, so their comments are its descriptions. Replies have `#[serde(default)]`, because CLI
-//! commands and cluster members also read replies from the previous release. A released field is never removed.
+//! The OpenAPI document is derived from these types, so their comments are its descriptions.
+//! Replies have `#[serde(default)]`, because CLI commands and cluster members also read replies
+//! from the previous release. A released field is never removed.
 
 pub mod actors;
 pub mod auth;
@@ -83,7 +85,8 @@ pub struct ErrorReply {
     pub request_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
-    /// With E9058: whether the trial has failed because of refusals that were not predicted, and that the operator can accept.
+    /// With E9058: whether the trial has failed because of refusals that were not predicted, and
+    /// that the operator can accept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unexpected_refusals: Option<bool>,
     /// The errors and warnings of a draft configuration.
@@ -101,7 +104,8 @@ pub struct DraftProblem {
     pub message: String,
     /// How to correct the problem.
     pub help: Option<String>,
-    /// The configuration document with the problem. Null if the problem's location is not in such a document.
+    /// The configuration document with the problem. Null if the problem's location is not in such a
+    /// document.
     pub document: Option<String>,
     /// The path of the file with the problem, within its configuration document.
     pub file: Option<String>,

@@ -11,7 +11,8 @@ pub struct LimitReport {
     pub name: String,
     /// The limit's rate, such as `100/s`; null for a concurrency limit.
     pub rate: Option<String>,
-    /// The limit's burst; 0 for a limit that counts nothing, because it allows all requests or none.
+    /// The limit's burst; 0 for a limit that counts nothing, because it allows all requests or
+    /// none.
     pub burst: u64,
     /// The limit's quota, such as `1000/month`.
     pub quota: Option<String>,
@@ -36,9 +37,11 @@ pub struct LimitReport {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitStrictness {
-    /// The scope in which one member decides all requests for a key of a strict rate limit: `region` or `cluster`.
+    /// The scope in which one member decides all requests for a key of a strict rate limit:
+    /// `region` or `cluster`.
     pub within: String,
-    /// The longest time that a request waits for another member's rate limit decision, such as `5ms`.
+    /// The longest time that a request waits for another member's rate limit decision, such as
+    /// `5ms`.
     pub wait: String,
 }
 
@@ -94,17 +97,20 @@ pub struct LimitKeyToReset {
 pub struct LimitKeyReset {
     /// Whether the key was reset. False if the store that counts the limit does not answer.
     pub reset: bool,
-    /// The members that did not confirm the reset of the rate limit key. They reset the key once they are reachable again.
+    /// The members that did not confirm the reset of the rate limit key. They reset the key once
+    /// they are reachable again.
     pub unheard: Vec<String>,
 }
 
-/// The usage of one key. A limit on requests at once has `concurrent` in place of `rate`, `quota`, `backend`, `strict` and `reset_s`.
+/// The usage of one key. A limit on requests at once has `concurrent` in place of `rate`, `quota`,
+/// `backend`, `strict` and `reset_s`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitKeyStatus {
     pub limit: String,
     pub key: Vec<String>,
-    /// The rate limit key as usage reports and the list of refused keys show it. Only for limits of the rate limit service for Envoy.
+    /// The rate limit key as usage reports and the list of refused keys show it. Only for limits of
+    /// the rate limit service for Envoy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shown_as: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -120,16 +126,19 @@ pub struct LimitKeyStatus {
     pub backend: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strict: Option<Option<LimitStrictness>>,
-    /// What is left of `burst`, according to this node or the node that owns the rate limit key, whichever has less.
+    /// What is left of `burst`, according to this node or the node that owns the rate limit key,
+    /// whichever has less.
     pub remaining: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reset_s: Option<f64>,
     pub here: LimitKeyAtNode,
-    /// What the node that owns the rate limit key has counted for the cluster. Null if the nodes do not count together.
+    /// What the node that owns the rate limit key has counted for the cluster. Null if the nodes do
+    /// not count together.
     pub cluster: Option<LimitKeyAccount>,
 }
 
-/// One node's counts for a key of a limit: `in_flight` and `share` for a concurrency limit, or else `admitted`, `asked` and `lease`.
+/// One node's counts for a key of a limit: `in_flight` and `share` for a concurrency limit, or else
+/// `admitted`, `asked` and `lease`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitKeyAtNode {
@@ -137,7 +146,8 @@ pub struct LimitKeyAtNode {
     pub region: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admitted: Option<u64>,
-    /// The requests for the rate limit key at this node, admitted or not. Null for a quota, whose refusals are not counted per window.
+    /// The requests for the rate limit key at this node, admitted or not. Null for a quota, whose
+    /// refusals are not counted per window.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub asked: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -149,7 +159,8 @@ pub struct LimitKeyAtNode {
     pub share: Option<u32>,
 }
 
-/// What a node may admit for a limit's key, as granted by the member that owns the key: either a `rate` or a `portion`.
+/// What a node may admit for a limit's key, as granted by the member that owns the key: either a
+/// `rate` or a `portion`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitLease {
@@ -161,8 +172,8 @@ pub struct LimitLease {
     pub portion: Option<f32>,
 }
 
-/// The cluster-wide usage of a limit's key, as counted by the node that owns the key. The fields depend on whether the limit is a rate
-/// limit, a quota or a concurrency limit.
+/// The cluster-wide usage of a limit's key, as counted by the node that owns the key. The fields
+/// depend on whether the limit is a rate limit, a quota or a concurrency limit.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LimitKeyAccount {
@@ -173,7 +184,8 @@ pub struct LimitKeyAccount {
     pub unknown: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admitted: Option<u64>,
-    /// An upper bound on the usage that nodes have admitted but not yet reported to the node that owns the limit's key.
+    /// An upper bound on the usage that nodes have admitted but not yet reported to the node that
+    /// owns the limit's key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub may_exceed_by: Option<u64>,
     /// True if the node that owns the rate limit key tracks no usage for it at the moment.
@@ -194,7 +206,8 @@ pub struct LimitKeyAccount {
     /// Tokens in the bucket; negative if it is in debt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub level: Option<f64>,
-    /// Whether the node that owns the rate limit key restricts the nodes by leases, which are their shares of the rate.
+    /// Whether the node that owns the rate limit key restricts the nodes by leases, which are their
+    /// shares of the rate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub saturated: Option<bool>,
     /// Whether a region cannot be reached.
@@ -225,5 +238,6 @@ pub struct LimitKeyInOtherRegion {
     pub age_ms: u64,
 }
 
-/// For each limit that has counted a request: the numbers `granted`, `refused`, `shadow_refused` and `overflowed` of its `requests`.
+/// For each limit that has counted a request: the numbers `granted`, `refused`, `shadow_refused`
+/// and `overflowed` of its `requests`.
 pub type LimitTotals = std::collections::BTreeMap<String, [u64; 4]>;

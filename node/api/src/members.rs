@@ -35,7 +35,8 @@ pub struct ClusterMember {
     pub load_percent: u8,
     /// Whether the member represents its region towards the others.
     pub representative: bool,
-    /// The representative through which this node knows of the member; null if it is known directly.
+    /// The representative through which this node knows of the member; null if it is known
+    /// directly.
     pub told_by: Option<String>,
     /// This node's connection to the member; null if there is none.
     pub link: Option<MemberLink>,
@@ -65,7 +66,8 @@ pub struct SeenMembers {
     pub by: String,
     /// `alive` or `gone` for each member that has not left, and for the node itself.
     pub sees: BTreeMap<String, String>,
-    /// The generation of each live cluster member: a number that grows with each start of that member.
+    /// The generation of each live cluster member: a number that grows with each start of that
+    /// member.
     pub generations: BTreeMap<String, u64>,
 }
 
@@ -73,7 +75,8 @@ pub struct SeenMembers {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MemberViews {
-    /// The node that has collected each member's view of the cluster membership. `region` is its region.
+    /// The node that has collected each member's view of the cluster membership. `region` is its
+    /// region.
     pub by: String,
     pub region: String,
     /// All members that have not left.
@@ -88,7 +91,8 @@ pub struct MemberViews {
 #[serde(default)]
 pub struct MemberView {
     pub by: String,
-    /// The source of the member's view: `itself`, or `gossip` if it has not answered; null if its view is not known.
+    /// The source of the member's view: `itself`, or `gossip` if it has not answered; null if its
+    /// view is not known.
     pub told_by: Option<String>,
     /// `alive` or `gone` for each member; by gossip also `unknown` or `unsure`.
     pub sees: Option<BTreeMap<String, String>>,
@@ -156,7 +160,8 @@ pub struct ForgottenMembers {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Leave")]
 pub struct LeaveRequest {
-    /// Whether the node first gives load balancers time to notice, as on SIGTERM. Otherwise it leaves as on SIGINT.
+    /// Whether the node first gives load balancers time to notice, as on SIGTERM. Otherwise it
+    /// leaves as on SIGINT.
     pub wait: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Reports the outcomes of mirrored requests, and where the mirror's responses differ from those of the route's own service. Each node
-//! makes a report, and the reports are added up.
+//! Reports the outcomes of mirrored requests, and where the mirror's responses differ from those of
+//! the route's own service. Each node makes a report, and the reports are added up.
 //!
 //! This module also decides which differences are noise.
 
@@ -10,12 +10,15 @@ use std::{
 };
 use strum::{EnumCount, IntoStaticStr, VariantArray, VariantNames};
 
-/// The most response differences that the report on a traffic mirror lists. Those with the most requests are kept.
+/// The most response differences that the report on a traffic mirror lists. Those with the most
+/// requests are kept.
 const DIFFERENCES_MAX: usize = 200;
-/// The most clients that the report on a traffic mirror lists for each response difference. Those with the most requests are kept.
+/// The most clients that the report on a traffic mirror lists for each response difference. Those
+/// with the most requests are kept.
 const CLIENTS_MAX: usize = 10;
 
-/// A difference in a mirror's responses is noise if the route's own service, asked again, shows it in at least one of this many checks.
+/// A difference in a mirror's responses is noise if the route's own service, asked again, shows it
+/// in at least one of this many checks.
 const NOISE_ONE_IN: u64 = 5;
 
 /// The values of `result` in `shoal_mirror_copies_total`.
@@ -40,7 +43,8 @@ impl CopyResult {
 }
 
 impl MirrorReport {
-    /// Merges the nodes' reports into one for each route and mirror, and joins the response differences that read alike.
+    /// Merges the nodes' reports into one for each route and mirror, and joins the response
+    /// differences that read alike.
     pub fn added_up(reports: impl Iterator<Item = Self>) -> Vec<Self> {
         let mut sums = BTreeMap::<_, Self>::new();
         for mut report in reports {
@@ -80,7 +84,8 @@ impl MirrorReport {
             .map(|it| (it.path.clone(), it.difference.clone()))
             .collect();
         for mut it in joined.into_values() {
-            // A write is never repeated, so its fields are judged by what they are in the answers to reads.
+            // A write is never repeated, so its fields are judged by what they are in the answers
+            // to reads.
             let is_like_noise = it.checked == 0
                 && !it.path.is_empty()
                 && noisy.contains(&(it.path.clone(), it.difference.clone()));

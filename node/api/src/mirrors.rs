@@ -27,7 +27,8 @@ pub struct MirrorReport {
     pub copies: BTreeMap<String, u64>,
     /// The differences between the responses of the service and the mirror. Noise comes last.
     pub differences: Vec<DifferenceReport>,
-    /// The number of differences between the service's and the mirror's responses that are not listed.
+    /// The number of differences between the service's and the mirror's responses that are not
+    /// listed.
     pub left_out: u64,
 }
 
@@ -41,11 +42,13 @@ pub struct DifferenceReport {
     pub path: String,
     pub difference: String,
     pub requests: u64,
-    /// The seconds since this difference between the service's and the mirror's responses was last seen.
+    /// The seconds since this difference between the service's and the mirror's responses was last
+    /// seen.
     pub last_s: u64,
     /// Requests by client.
     pub clients: BTreeMap<String, u64>,
-    /// How often a request was repeated at the route's own service to detect noise. `noisy` counts how often that gave the same difference.
+    /// How often a request was repeated at the route's own service to detect noise. `noisy` counts
+    /// how often that gave the same difference.
     pub checked: u64,
     pub noisy: u64,
     pub is_noise: bool,

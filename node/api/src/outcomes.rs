@@ -1,4 +1,5 @@
-//! The admin API's types for what has become of the requests of one listener, provider, route or service.
+//! The admin API's types for what has become of the requests of one listener, provider, route or
+//! service.
 
 use super::SilentMember;
 use schemars::JsonSchema;
@@ -66,13 +67,15 @@ pub struct SubjectOutcomes {
     pub change: Option<String>,
 }
 
-/// The time since the successes of a subject have stopped while requests went on. All zero if they have not.
+/// The time since the successes of a subject have stopped while requests went on. All zero if they
+/// have not.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Interruption {
     pub seconds: f64,
     pub unserved: u64,
-    /// How many requests would have been served in this time, and how many would not, at the earlier rates.
+    /// How many requests would have been served in this time, and how many would not, at the
+    /// earlier rates.
     pub usually_served: f64,
     pub usually_unserved: f64,
     /// The number of successes that the earlier rates rest on.

@@ -55,7 +55,8 @@ pub struct NodeProblem {
     pub for_s: u64,
     /// The command that tells more, without the program's name.
     pub next: String,
-    /// The page of the console that shows the subject, as the segments of its address. Empty if that is the overview.
+    /// The page of the console that shows the subject, as the segments of its address. Empty if
+    /// that is the overview.
     pub page: Vec<String>,
     /// The number of requests at all of `nodes`, if `cause` begins with one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,7 +66,8 @@ pub struct NodeProblem {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeProblems {
     pub items: Vec<NodeProblem>,
-    /// The subjects with requests that were not served. They may have a problem in the sum over all nodes.
+    /// The subjects with requests that were not served. They may have a problem in the sum over all
+    /// nodes.
     #[serde(default)]
     pub outcomes: Vec<SubjectOutcomes>,
 }
@@ -75,9 +77,11 @@ pub struct NodeProblems {
 #[serde(default)]
 pub struct Finding {
     pub level: Severity,
-    /// The heading for this kind of problem, and the first of the affected services, nodes or the like.
+    /// The heading for this kind of problem, and the first of the affected services, nodes or the
+    /// like.
     pub text: String,
-    /// For each affected service, node or the like that `text` names: where the problem occurs, since when, and why.
+    /// For each affected service, node or the like that `text` names: where the problem occurs,
+    /// since when, and why.
     pub details: Vec<String>,
     /// The command that tells more, without the program's name.
     pub next: String,

@@ -29,9 +29,11 @@ pub struct ClusterQueues {
 pub struct QueueReport {
     pub queue: String,
     pub node: String,
-    /// `delivering`, `storing` without `deliver`, `paused`, `held`, `unconfigured`, `unavailable`, or `stranded` on a node that is down.
+    /// `delivering`, `storing` without `deliver`, `paused`, `held`, `unconfigured`, `unavailable`,
+    /// or `stranded` on a node that is down.
     pub state: String,
-    /// Whether the queue is in a broker. Its counts are then those of all nodes, and null if the broker does not tell.
+    /// Whether the queue is in a broker. Its counts are then those of all nodes, and null if the
+    /// broker does not tell.
     pub is_in_broker: bool,
     /// The number of waiting messages, including those in flight.
     pub waiting: Option<u64>,
@@ -55,7 +57,8 @@ pub struct QueueReport {
     pub is_final: bool,
 }
 
-/// What has become of the messages of a queue on disk, also over restarts: taken = delivered + waiting + dead + discarded + lost.
+/// What has become of the messages of a queue on disk, also over restarts: taken = delivered +
+/// waiting + dead + discarded + lost.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "QueueBooks")]
@@ -94,7 +97,8 @@ pub struct AbsentNode {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct QueueOrderReport {
-    /// The results of the members that have the queue. One that has messages both in a broker and on its disk is listed twice.
+    /// The results of the members that have the queue. One that has messages both in a broker and
+    /// on its disk is listed twice.
     pub nodes: Vec<MemberQueueResult>,
     pub silent: Vec<SilentMember>,
 }
@@ -107,11 +111,13 @@ pub struct MemberQueueResult {
     pub result: QueueOrderResult,
 }
 
-/// One node's result of an admin command on a message queue. Cluster members also send it to each other.
+/// One node's result of an admin command on a message queue. Cluster members also send it to each
+/// other.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct QueueOrderResult {
-    /// The number of messages that the admin command has dealt with, or of all dead letters if these are listed.
+    /// The number of messages that the admin command has dealt with, or of all dead letters if
+    /// these are listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
     /// The first dead letters.

@@ -15,7 +15,8 @@ pub struct FoundRequests {
     pub items: Vec<RecentRequest>,
     /// Whether older requests match, too.
     pub more: bool,
-    /// The kinds of request, such as `failed` or `slow`, whose older entries were dropped from memory for lack of room.
+    /// The kinds of request, such as `failed` or `slow`, whose older entries were dropped from
+    /// memory for lack of room.
     pub forgotten: Vec<String>,
     /// The time of the oldest request that is remembered, whether it matches or not.
     pub oldest: Option<String>,
@@ -38,7 +39,8 @@ pub struct RecentRequest {
     /// Why the request is remembered: `failed`, `refused`, `slow`, `retried` or `sampled`.
     pub kind: String,
     pub level: String,
-    /// `request`, `delivery` for one that the node itself has sent from a queue, or `connection` for one that failed before any request.
+    /// `request`, `delivery` for one that the node itself has sent from a queue, or `connection`
+    /// for one that failed before any request.
     pub msg: String,
     pub request_id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,7 +85,8 @@ pub struct RecentRequest {
     /// The authentication provider that has refused the caller's credential.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider: Option<String>,
-    /// Why that provider has refused it, or why the connection has failed, or the status with which a gRPC call has.
+    /// Why that provider has refused it, or why the connection has failed, or the status with which
+    /// a gRPC call has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// The endpoint of the last attempt.
@@ -150,7 +153,8 @@ pub struct RecentRequest {
     /// The claims that the configuration has chosen for the access log.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, String>,
-    /// The queue that the message came from. Only for a delivery, as are `message_id`, `attempt` and `result`.
+    /// The queue that the message came from. Only for a delivery, as are `message_id`, `attempt`
+    /// and `result`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -159,8 +163,8 @@ pub struct RecentRequest {
     pub attempt: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<String>,
-    /// What happened to the request, as pairs of a topic and a sentence. Only if all members were searched for a request `id`. An empty
-    /// topic continues the one before.
+    /// What happened to the request, as pairs of a topic and a sentence. Only if all members were
+    /// searched for a request `id`. An empty topic continues the one before.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub story: Vec<[String; 2]>,
     /// Further fields of the access log, which a member of a later release may have.
@@ -169,7 +173,8 @@ pub struct RecentRequest {
 }
 
 impl RecentRequest {
-    /// Parses `error_code`. Returns `None` also for an OAuth error, and for a code that only a member of another release knows.
+    /// Parses `error_code`. Returns `None` also for an OAuth error, and for a code that only a
+    /// member of another release knows.
     pub fn known_error_code(&self) -> Option<ErrorCode> {
         self.error_code.as_deref()?.parse().ok()
     }

@@ -5,7 +5,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What a node has answered since it started, without health probes and scrapes. Two such pages give the rates between them.
+/// What a node has answered since it started, without health probes and scrapes. Two such pages
+/// give the rates between them.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeTraffic {
@@ -19,18 +20,21 @@ pub struct NodeTraffic {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RouteResponses {
-    /// The route's id. Null for requests without a route, and `(own pages)` for pages that a listener answers itself.
+    /// The route's id. Null for requests without a route, and `(own pages)` for pages that a
+    /// listener answers itself.
     pub route: Option<String>,
     /// The number of responses by the first digit of their status, from 1 to 5.
     pub responses: Vec<u64>,
     /// The responses that took no longer than each of `bounds_ms`, and then all.
     pub durations: Vec<u64>,
-    /// How many were refused, and how many have failed, as `shoal status` counts them. Earlier releases have neither.
+    /// How many were refused, and how many have failed, as `shoal status` counts them. Earlier
+    /// releases have neither.
     pub refused: Option<u64>,
     pub failed: Option<u64>,
 }
 
-/// A node's current traffic, limits and services. The lists are truncated, so that the response does not grow with the configuration.
+/// A node's current traffic, limits and services. The lists are truncated, so that the response
+/// does not grow with the configuration.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeOverview {
@@ -42,7 +46,8 @@ pub struct NodeOverview {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OverviewTraffic {
-    /// The time in which these responses were counted; 0 if the node's overview was not requested recently.
+    /// The time in which these responses were counted; 0 if the node's overview was not requested
+    /// recently.
     pub for_ms: u64,
     /// The upper limits of the buckets of `durations`, in milliseconds.
     pub bounds_ms: Vec<u64>,
@@ -55,7 +60,8 @@ pub struct OverviewTraffic {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct OverviewLimits {
-    /// The time in which these requests were counted; 0 if the node's overview was not requested recently.
+    /// The time in which these requests were counted; 0 if the node's overview was not requested
+    /// recently.
     pub for_ms: u64,
     /// Limits that refuse come first, then the busiest.
     pub items: Vec<OverviewLimit>,

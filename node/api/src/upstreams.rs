@@ -43,7 +43,8 @@ impl UpstreamReport {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NamedUpstream {
-    /// The service with its endpoints. Null if the node lacks the service, which members with another configuration may have.
+    /// The service with its endpoints. Null if the node lacks the service, which members with
+    /// another configuration may have.
     pub service: Option<UpstreamReport>,
 }
 
@@ -102,7 +103,8 @@ pub struct OverloadReport {
     /// How often the service has become overloaded.
     pub times: u64,
     pub last: Option<OverloadEpisode>,
-    /// The limit that overload protection has set. Null unless the service is overloaded and `mode` is not `off`.
+    /// The limit that overload protection has set. Null unless the service is overloaded and `mode`
+    /// is not `off`.
     pub limit: Option<OverloadLimit>,
     /// The overload in a sentence, until an hour after it has ended.
     pub text: Option<String>,
@@ -197,7 +199,8 @@ pub struct UpstreamEndpoint {
     /// How long the endpoint's health state (`verdict`) has not changed; absent if it never has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
-    /// What has led to the endpoint's health state (`verdict`), such as `consecutive_5xx`, `probes` or `drain_by_hand`.
+    /// What has led to the endpoint's health state (`verdict`), such as `consecutive_5xx`, `probes`
+    /// or `drain_by_hand`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// The time until the endpoint gets requests again.
@@ -220,7 +223,8 @@ impl UpstreamEndpoint {
     }
 }
 
-/// The outcomes of the requests to an endpoint. A request that was tried at several endpoints counts at each.
+/// The outcomes of the requests to an endpoint. A request that was tried at several endpoints
+/// counts at each.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct EndpointOutcomes {
@@ -267,15 +271,16 @@ pub struct DrainReport {
     pub service: String,
     pub endpoint: String,
     pub draining: bool,
-    /// Whether the command to drain the endpoint, or to end its drain, has changed anything at a node of `confirmed`.
+    /// Whether the command to drain the endpoint, or to end its drain, has changed anything at a
+    /// node of `confirmed`.
     pub changed: bool,
     /// Requests that the nodes of `confirmed` have in flight to the endpoint.
     pub active_requests: u64,
-    /// The nodes that have accepted the command to begin or end the endpoint's drain, this one first. With `all_nodes`, also members that
-    /// lack the endpoint.
+    /// The nodes that have accepted the command to begin or end the endpoint's drain, this one
+    /// first. With `all_nodes`, also members that lack the endpoint.
     pub confirmed: Vec<String>,
-    /// With `all_nodes`: members that have refused the command to begin or end the endpoint's drain, or have not answered. They do not get
-    /// it later.
+    /// With `all_nodes`: members that have refused the command to begin or end the endpoint's
+    /// drain, or have not answered. They do not get it later.
     pub unconfirmed: Vec<SilentMember>,
     /// Without `all_nodes`: the other members that have the endpoint.
     pub others: Vec<EndpointAtMember>,

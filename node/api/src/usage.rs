@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub struct UsageTable {
     pub since: String,
     pub until: String,
-    /// What there is a row for: `client`, `route`, `version`, and `minute`, `hour`, `day` or `month`.
+    /// What there is a row for: `client`, `route`, `version`, and `minute`, `hour`, `day` or
+    /// `month`.
     pub by: Vec<String>,
     /// Whether rows have latencies, which are not counted by client.
     pub has_latency: bool,
@@ -25,7 +26,8 @@ pub struct UsageTable {
     pub next: Option<String>,
 }
 
-/// One row of a usage report. It has `client`, `route`, `version` and `time` only if the report is grouped by them.
+/// One row of a usage report. It has `client`, `route`, `version` and `time` only if the report is
+/// grouped by them.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UsageTableRow {
@@ -69,7 +71,8 @@ pub struct UsageTotal {
     pub counts: UsageCounts,
 }
 
-/// The latencies of a usage row. A percentile is the upper limit of its bucket, and null beyond the last bucket.
+/// The latencies of a usage row. A percentile is the upper limit of its bucket, and null beyond the
+/// last bucket.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UsageLatency {
@@ -81,8 +84,8 @@ pub struct UsageLatency {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UsageGap {
-    /// Why usage counts may be missing or wrong: `expired`, `widened`, `dropped`, `unfinished`, `unreadable`, `lost`, `clock`, `restored`,
-    /// `unheard` or `off`.
+    /// Why usage counts may be missing or wrong: `expired`, `widened`, `dropped`, `unfinished`,
+    /// `unreadable`, `lost`, `clock`, `restored`, `unheard` or `off`.
     pub kind: String,
     pub node: Option<String>,
     pub time: String,

@@ -1,8 +1,9 @@
-//! Validates and transforms fully buffered request and response bodies. This module is synchronous: `request/features/bodies.rs` reads the bodies
-//! and calls it.
+//! Validates and transforms fully buffered request and response bodies. This module is synchronous:
+//! `request/features/bodies.rs` reads the bodies and calls it.
 //!
-//! `work` defines the order of the steps for one body. `json_edit` edits JSON in its text form, so that untouched parts keep their bytes.
-//! Only `cost` and `copy` process a body chunk by chunk while it streams. `comparison` and `shape` work on the copies that `copy` makes.
+//! `work` defines the order of the steps for one body. `json_edit` edits JSON in its text form, so
+//! that untouched parts keep their bytes. Only `cost` and `copy` process a body chunk by chunk
+//! while it streams. `comparison` and `shape` work on the copies that `copy` makes.
 
 pub(crate) mod comparison;
 pub(crate) mod content_head;

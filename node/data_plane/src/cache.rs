@@ -1,7 +1,9 @@
-//! A node's response cache, and the rules of RFC 9111 for storing and reusing responses. `request/features/cache.rs` applies them to a request.
+//! A node's response cache, and the rules of RFC 9111 for storing and reusing responses.
+//! `request/features/cache.rs` applies them to a request.
 //!
-//! `directives`, `storing`, `reuse`, `conditions` and `vary` implement the rules. `store` holds the responses in memory, `fetches` tracks
-//! upstream fetches in progress, and `purge_times` records what was purged when. `tier` lets the nodes of a region share responses.
+//! `directives`, `storing`, `reuse`, `conditions` and `vary` implement the rules. `store` holds the
+//! responses in memory, `fetches` tracks upstream fetches in progress, and `purge_times` records
+//! what was purged when. `tier` lets the nodes of a region share responses.
 
 pub(crate) mod coming_body;
 pub(crate) mod conditions;
@@ -46,8 +48,8 @@ use std::{
 };
 use tokio::{sync::Notify, time::sleep};
 
-/// The longest time for which a cached response is used, from the beginning of its fetch. A node that is cut off from its cluster for
-/// longer would miss purges.
+/// The longest time for which a cached response is used, from the beginning of its fetch. A node
+/// that is cut off from its cluster for longer would miss purges.
 const USED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 const _: () = assert!(USED_FOR.as_secs() < REMEMBERED_FOR.as_secs());
 
@@ -64,17 +66,20 @@ pub struct ResponseCache {
     recording: Mutex<()>,
     repeated: Mutex<RepeatedPurges>,
     has_repeated: Notify,
-    /// A summary of which routes the other members of the cluster cache, as computed by `OtherCaches::summary`.
+    /// A summary of which routes the other members of the cluster cache, as computed by
+    /// `OtherCaches::summary`.
     pub(crate) other_caches: AtomicU64,
     /// Notifies the one task that frees the memory of purged responses.
     pub(crate) purged: Notify,
     /// The logs of purges that members exchange. `None` without a cluster.
     logs: Option<Mutex<PurgeLogs>>,
-    /// Notifies all waiting tasks whenever cache purges have been added to the logs that cluster members exchange.
+    /// Notifies all waiting tasks whenever cache purges have been added to the logs that cluster
+    /// members exchange.
     pub(crate) logs_grown: Notify,
 }
 
-/// A cached response that may still be used: it has not been purged, or only softly, which makes it stale.
+/// A cached response that may still be used: it has not been purged, or only softly, which makes it
+/// stale.
 pub struct Usable {
     pub response: Arc<StoredResponse>,
     pub(crate) softly_purged: Option<Instant>,
@@ -118,8 +123,8 @@ impl ResponseCache {
         })
     }
 
-    /// Removes the cached responses that were purged, or that `is_wanted` rejects. The rest are marked as not purged up to now, so that
-    /// `purge_times` may drop earlier purges.
+    /// Removes the cached responses that were purged, or that `is_wanted` rejects. The rest are
+    /// marked as not purged up to now, so that `purge_times` may drop earlier purges.
     pub(crate) fn sweep(&self, is_wanted: impl Fn(&StoredResponse) -> bool) {
         let now = {
             let _recording = self.recording.lock();
@@ -149,13 +154,14 @@ impl ResponseCache {
         }
     }
 
-    /// Returns when one of the cache tags was last purged, even softly (marked stale). Only responses whose fetch began later are
-    /// unaffected.
+    /// Returns when one of the cache tags was last purged, even softly (marked stale). Only
+    /// responses whose fetch began later are unaffected.
     pub(crate) fn last_purge(&self, tags: &[Tag]) -> Instant {
         self.purge_times.last(tags)
     }
 
-    /// Whether one of the cache tags was purged, if only softly (marked stale), at this time or later.
+    /// Whether one of the cache tags was purged, if only softly (marked stale), at this time or
+    /// later.
     pub(crate) fn is_purged(&self, tags: &[Tag], since: Instant) -> bool {
         self.purge_times.is_purged(tags, since)
             || self.purge_times.softly_purged(tags, since).is_some()
@@ -170,8 +176,8 @@ impl ResponseCache {
         is_current
     }
 
-    /// Stores a cache entry from the region's shared cache. A response is ignored if it is not for the key `asked_for`, or is too large to
-    /// keep now.
+    /// Stores a cache entry from the region's shared cache. A response is ignored if it is not for
+    /// the key `asked_for`, or is too large to keep now.
     pub(crate) fn insert_shared(&self, item: SharedItem, asked_for: CacheKey) {
         match item {
             SharedItem::Response(response) if !self.store.may_keep(response.body.bytes.len()) => {}
@@ -185,8 +191,9 @@ impl ResponseCache {
         }
     }
 
-    /// Purges this node's cache at once, and appends the purges to the log that is replicated to the other members. Returns the log
-    /// position that they have to reach; `None` without a cluster.
+    /// Purges this node's cache at once, and appends the purges to the log that is replicated to
+    /// the other members. Returns the log position that they have to reach; `None` without a
+    /// cluster.
     pub fn purge(&self, purges: &[Purge]) -> Option<PurgePosition> {
         let now = self.world.now();
         self.record(purges);
@@ -196,7 +203,8 @@ impl ResponseCache {
         Some(position)
     }
 
-    /// Schedules repeated cache purges of the tags, after a write request that got no response: its endpoint may still carry out the write.
+    /// Schedules repeated cache purges of the tags, after a write request that got no response: its
+    /// endpoint may still carry out the write.
     pub(crate) fn purge_again_later(&self, tags: &[Tag]) {
         lock(&self.repeated).add(tags, self.world.now());
         self.has_repeated.notify_one();
@@ -220,8 +228,8 @@ impl ResponseCache {
         }
     }
 
-    /// Whether another cluster member caches responses for a different set of routes than this node does. `own` is the digest of this
-    /// node's cached routes.
+    /// Whether another cluster member caches responses for a different set of routes than this node
+    /// does. `own` is the digest of this node's cached routes.
     #[inline]
     pub(crate) fn is_elsewhere_too(&self, own: u64) -> bool {
         let others = self.other_caches.load(Relaxed);
@@ -260,7 +268,8 @@ impl ResponseCache {
         }
     }
 
-    /// Waits until this node has applied all cache purges before `position` in the cluster's purge logs.
+    /// Waits until this node has applied all cache purges before `position` in the cluster's purge
+    /// logs.
     pub(crate) async fn reach(&self, position: PurgePosition) {
         loop {
             let grown = self.logs_grown.notified();
@@ -275,7 +284,8 @@ impl ResponseCache {
         self.logs.as_ref().map(|logs| lock(logs))
     }
 
-    /// The share of responses, from 0 to 1, that the purges of the last minute have removed although they were meant for others.
+    /// The share of responses, from 0 to 1, that the purges of the last minute have removed
+    /// although they were meant for others.
     pub fn purge_collisions(&self) -> f64 {
         self.purge_times.collisions(self.world.now())
     }

@@ -1,8 +1,9 @@
 //! Accepts connections and serves each until it ends.
 //!
-//! A connection is first counted against the connection limits, unless the node is too overloaded for new ones. Then its PROXY header is read, if the listener expects one, and the TLS
-//! handshake is done. After that it speaks HTTP/1.1 or HTTP/2, and each request is handled by `request.rs`. This module keeps the timeouts
-//! of connections and tells them when the node is draining.
+//! A connection is first counted against the connection limits, unless the node is too overloaded
+//! for new ones. Then its PROXY header is read, if the listener expects one, and the TLS handshake
+//! is done. After that it speaks HTTP/1.1 or HTTP/2, and each request is handled by `request.rs`.
+//! This module keeps the timeouts of connections and tells them when the node is draining.
 
 mod accepted_connection;
 mod connection_driver;
@@ -35,14 +36,17 @@ use tokio::sync::watch;
 /// The pause after a failed accept, so that a node without free file descriptors does not loop.
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 
-/// Connections that are accepted before other tasks run. The rest waits in the kernel's backlog: thousands of new connections at once would
-/// take their memory before any is refused, and heartbeats to peers would wait behind all of them.
+/// Connections that are accepted before other tasks run. The rest waits in the kernel's backlog:
+/// thousands of new connections at once would take their memory before any is refused, and
+/// heartbeats to peers would wait behind all of them.
 const ACCEPT_BATCH: usize = 16;
 
-/// How long a closed listener waits for connections whose TCP handshake has begun: a few round trips for most callers.
+/// How long a closed listener waits for connections whose TCP handshake has begun: a few round
+/// trips for most callers.
 const LAST_HANDSHAKE: Duration = Duration::from_millis(100);
 
-/// How long a closed listener waits for the first byte of an accepted connection. Its caller may already have sent a request.
+/// How long a closed listener waits for the first byte of an accepted connection. Its caller may
+/// already have sent a request.
 const FIRST_BYTE_WAIT: Duration = Duration::from_millis(250);
 
 /// The events that a task which accepts connections waits for.
@@ -53,8 +57,8 @@ enum AcceptEvent {
     Closed,
 }
 
-/// Accepts connections for the listener that the address currently belongs to. Once that listener is closed, it takes those that are left
-/// in the kernel's backlog and ends.
+/// Accepts connections for the listener that the address currently belongs to. Once that listener
+/// is closed, it takes those that are left in the kernel's backlog and ends.
 pub async fn accept(
     environment: Arc<RequestEnvironment>,
     mut serves: watch::Receiver<Arc<LiveListener>>,
@@ -72,13 +76,16 @@ pub async fn accept(
                     return Poll::Ready(AcceptEvent::Accepted(accepted));
                 }
                 batch = 0;
-                // First, because a listener that hands its socket to another one is closed afterwards.
+                // First, because a listener that hands its socket to another one is closed
+                // afterwards.
                 if may_be_renamed && let Poll::Ready(changed) = changed.as_mut().poll(cx) {
-                    // If the sender is gone, the address is not reassigned any more, and the listener's drain ends the loop.
+                    // If the sender is gone, the address is not reassigned any more, and the
+                    // listener's drain ends the loop.
                     may_be_renamed = changed.is_ok();
                     return Poll::Ready(AcceptEvent::Renamed);
                 }
-                // Checked only when the backlog is empty: for callers in the backlog, the connection is already established.
+                // Checked only when the backlog is empty: for callers in the backlog, the
+                // connection is already established.
                 if closed.as_mut().poll(cx).is_ready() {
                     return Poll::Ready(AcceptEvent::Closed);
                 }
@@ -87,8 +94,8 @@ pub async fn accept(
             .await;
             match event {
                 AcceptEvent::Closed => {
-                    // Closing the socket would reset connections whose handshake has not finished, although their callers already see them
-                    // as established.
+                    // Closing the socket would reset connections whose handshake has not finished,
+                    // although their callers already see them as established.
                     socket.stop_listening();
                     let _elapsed = tokio::time::timeout(LAST_HANDSHAKE, async {
                         loop {
@@ -135,7 +142,8 @@ async fn handle_accepted(
     }
 }
 
-// `node` polls `accept`, and so compiles it. This keeps the task of a connection in this crate, which is optimised for speed.
+// `node` polls `accept`, and so compiles it. This keeps the task of a connection in this crate,
+// which is optimised for speed.
 #[inline(never)]
 fn start_connection(
     environment: &Arc<RequestEnvironment>,
@@ -146,7 +154,8 @@ fn start_connection(
 ) {
     let settings = live.settings.load_full();
     let is_overloaded = environment.pressure.load().step() >= PressureStep::CONNECTIONS;
-    // Only its request tells whether a connection is for a health page, without which the node would be taken for dead.
+    // Only its request tells whether a connection is for a health page, without which the node
+    // would be taken for dead.
     if is_overloaded && !settings.listener.serve_health && !settings.listener.serve_metrics {
         failed_connection::count(environment, live, peer.ip(), "the node is overloaded");
         return live.metrics.count_refusal(ConnectionRefusal::Overloaded);

@@ -1,4 +1,5 @@
-//! The runtime state of the configuration revision being served: routes, services, providers, listeners, and the actors that maintain them.
+//! The runtime state of the configuration revision being served: routes, services, providers,
+//! listeners, and the actors that maintain them.
 
 pub mod acme;
 pub mod answer_counts;

@@ -1,4 +1,5 @@
-//! This node as a member of its cluster: its certificate, the authentication of peers, and its tasks for the cluster.
+//! This node as a member of its cluster: its certificate, the authentication of peers, and its
+//! tasks for the cluster.
 
 pub mod authority;
 pub mod ban_task;

@@ -1,5 +1,5 @@
-//! A node's outgoing connections: to endpoints, Redis, message brokers, Azure Key Vault and the Kubernetes API server, and for HTTP
-//! requests that the node sends on its own behalf.
+//! A node's outgoing connections: to endpoints, Redis, message brokers, Azure Key Vault and the
+//! Kubernetes API server, and for HTTP requests that the node sends on its own behalf.
 
 pub mod added_headers;
 pub mod amqp;
@@ -27,7 +27,8 @@ use cluster::World;
 use config::{GatewayConfig, LimitBackend, QueueStore, RedisConfig, RegionTier};
 use std::sync::Arc;
 
-/// A node's shared state for outgoing connections: to endpoints, Kubernetes, Redis and Key Vault. It outlives configuration reloads.
+/// A node's shared state for outgoing connections: to endpoints, Kubernetes, Redis and Key Vault.
+/// It outlives configuration reloads.
 pub struct Outbound {
     pub world: Arc<dyn World>,
     pub upstreams: Upstreams,
@@ -35,11 +36,13 @@ pub struct Outbound {
     pub pods: PodWatches,
     /// The connection to Redis in which the rate limits with `backend = "redis"` are counted.
     pub redis_store: Arc<RedisStore>,
-    /// A second connection to the same Redis, for cached responses, so that transferring them does not delay rate limit checks.
+    /// A second connection to the same Redis, for cached responses, so that transferring them does
+    /// not delay rate limit checks.
     pub redis_responses: Arc<RedisStore>,
     /// A third connection to the same Redis, for the queues of the type `redis`.
     pub redis_queues: Arc<RedisStore>,
-    /// The secrets from Azure Key Vault. `None` if the configuration is not read from this machine's files.
+    /// The secrets from Azure Key Vault. `None` if the configuration is not read from this
+    /// machine's files.
     pub key_vault: Option<Arc<KeyVault>>,
     pub system_roots: SystemRoots,
     /// The HTTP proxy settings for `fetch`.

@@ -1,4 +1,5 @@
-//! Data formats and protocols: HTTP headers, paths, TLS, HTTP/2, JSON and gRPC. These modules do not depend on a node or its state.
+//! Data formats and protocols: HTTP headers, paths, TLS, HTTP/2, JSON and gRPC. These modules do
+//! not depend on a node or its state.
 
 pub mod caller_address;
 pub(crate) mod content_coding;

@@ -1,8 +1,10 @@
-//! The queues of a node. `request/answer/enqueue.rs` fills them, and `request/send/delivery.rs` empties them.
+//! The queues of a node. `request/answer/enqueue.rs` fills them, and `request/send/delivery.rs`
+//! empties them.
 //!
-//! `segment` defines the file format, `log` manages a sequence of such files, `files` holds all files of one queue, and `queue` shares them
-//! among tasks. `books` counts messages by outcome. A queue in a broker has a `broker_link` instead of files for its waiting messages. For
-//! both kinds of queue, `schedule` decides which message is delivered when.
+//! `segment` defines the file format, `log` manages a sequence of such files, `files` holds all
+//! files of one queue, and `queue` shares them among tasks. `books` counts messages by outcome. A
+//! queue in a broker has a `broker_link` instead of files for its waiting messages. For both kinds
+//! of queue, `schedule` decides which message is delivered when.
 
 mod books;
 mod broker_link;
@@ -49,16 +51,19 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// How many requests for the status of a queued request may be querying other nodes at the same time.
+/// How many requests for the status of a queued request may be querying other nodes at the same
+/// time.
 const QUESTIONS_MAX: usize = 256;
 
-/// The most bytes that the queued messages being delivered may take of the node's memory for bodies. A larger message is delivered alone.
+/// The most bytes that the queued messages being delivered may take of the node's memory for
+/// bodies. A larger message is delivered alone.
 pub(crate) const DELIVERED_BYTES_MAX: usize = 64 << 20;
 
 /// The directory of the queues' files, within `state_dir`.
 pub const DIRECTORY: &str = "queues";
 
-/// The queues that are or were in the node's configuration. A queue that is removed keeps its files.
+/// The queues that are or were in the node's configuration. A queue that is removed keeps its
+/// files.
 pub struct Queues {
     world: Arc<dyn World>,
     telemetry: Arc<Telemetry>,
@@ -112,7 +117,8 @@ impl Queues {
         self.by_name().get(name).cloned()
     }
 
-    /// Adds the queues that have files or message counters on disk from an earlier run. A directory that cannot be read is logged.
+    /// Adds the queues that have files or message counters on disk from an earlier run. A directory
+    /// that cannot be read is logged.
     pub async fn add_stored(&self) {
         let (Some(directory), disk) = (self.directory.clone(), self.world.disk()) else {
             return;
@@ -146,12 +152,14 @@ impl Queues {
         }
     }
 
-    /// Whether [`Self::add_stored`] has found the queues that earlier runs left on disk. Always true on a node without a `state_dir`.
+    /// Whether [`Self::add_stored`] has found the queues that earlier runs left on disk. Always
+    /// true on a node without a `state_dir`.
     pub(crate) fn has_listed(&self) -> bool {
         self.directory.is_none() || self.has_listed.load(Relaxed)
     }
 
-    /// Runs an operator's command on a queue. The result is null if this node has no such queue, and has `error` if the command failed.
+    /// Runs an operator's command on a queue. The result is null if this node has no such queue,
+    /// and has `error` if the command failed.
     pub async fn carry_out(&self, order: QueueCommand) -> Value {
         let Some(queue) = self.get(&order.queue) else {
             return Value::Null;

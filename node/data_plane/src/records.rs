@@ -1,10 +1,11 @@
-//! The records that are replicated to all nodes of a cluster: clients, API keys and the audit log. Each node keeps them in memory, on disk,
-//! and in the API key registry that requests read.
+//! The records that are replicated to all nodes of a cluster: clients, API keys and the audit log.
+//! Each node keeps them in memory, on disk, and in the API key registry that requests read.
 //!
-//! A change made on this node is written to disk before it takes effect. A change that was reported as successful therefore survives a
-//! crash; if the write fails, nothing is changed and requests are served as before. Records from other nodes take effect at once and are
-//! written later, because the sender already has them on disk. `membership/cluster_node/record_sync.rs` sends each change to every
-//! connected peer.
+//! A change made on this node is written to disk before it takes effect. A change that was reported
+//! as successful therefore survives a crash; if the write fails, nothing is changed and requests
+//! are served as before. Records from other nodes take effect at once and are written later,
+//! because the sender already has them on disk. `membership/cluster_node/record_sync.rs` sends each
+//! change to every connected peer.
 
 pub mod acme;
 pub mod audit;
@@ -45,8 +46,8 @@ pub struct ReplicatedRecords {
     /// This node's name, which replicated records carry as the origin of the changes made here.
     pub origin: Arc<str>,
     store: RecordStore,
-    /// Serialises writes of replicated records to the disk, which may take any time. Taken before `state`, and never by code that only
-    /// reads or merges.
+    /// Serialises writes of replicated records to the disk, which may take any time. Taken before
+    /// `state`, and never by code that only reads or merges.
     write_lock: Mutex<()>,
     state: Mutex<RecordState>,
     /// Whether the disk has not responded for too long.
@@ -55,8 +56,8 @@ pub struct ReplicatedRecords {
     work_available: Notify,
     /// Notified after each attempt to write replicated records to disk.
     write_tried: Notify,
-    /// The hash over all replicated records in `state.replica`. This and the next fields are copies that can be read while `state` is
-    /// locked.
+    /// The hash over all replicated records in `state.replica`. This and the next fields are copies
+    /// that can be read while `state` is locked.
     root: Mutex<u128>,
     old_revocation: Mutex<Option<OldRevocation>>,
     last_error: Mutex<Option<StoreError>>,
@@ -81,23 +82,27 @@ pub struct ReplicatedRecords {
     acme: Mutex<BTreeMap<RecordId, Record>>,
     /// Wakes the task that acts on changes to ACME accounts, orders and certificates.
     pub(crate) acme_changed: Notify,
-    /// Notified when a token or a login session is revoked. Wakes the open streams of all login sessions.
+    /// Notified when a token or a login session is revoked. Wakes the open streams of all login
+    /// sessions.
     pub(crate) token_revoked: Arc<Notify>,
     backlogs: Mutex<BTreeMap<RecordId, backlogs::NodeBacklog>>,
     change_lock: Mutex<()>,
-    /// Whether this node started without any replicated records on its disk. Other nodes may still have records that it made earlier.
+    /// Whether this node started without any replicated records on its disk. Other nodes may still
+    /// have records that it made earlier.
     is_blank: bool,
     /// Why this node may lack replicated records that other nodes have, and since when.
     catching_up: Mutex<Option<(CatchUpReason, Instant)>>,
 }
 
-/// Why a node may lack replicated records that other nodes have. It is not ready for requests until it has them.
+/// Why a node may lack replicated records that other nodes have. It is not ready for requests until
+/// it has them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CatchUpReason {
-    /// The node has just joined the cluster or lost its disk, and may lack any replicated record. It answers API keys with 503, and
-    /// allows no changes to records.
+    /// The node has just joined the cluster or lost its disk, and may lack any replicated record.
+    /// It answers API keys with 503, and allows no changes to records.
     Joined,
-    /// The node was restarted or has the records of one peer, and lacks only recent changes, such as revocations. Changes are allowed.
+    /// The node was restarted or has the records of one peer, and lacks only recent changes, such
+    /// as revocations. Changes are allowed.
     Restarted,
 }
 #[derive(Default)]
@@ -105,13 +110,15 @@ struct RecordState {
     replica: Replica,
     /// The replicated records that are in effect and not on disk yet.
     unwritten: BTreeSet<RecordId>,
-    /// The replicated records in `unwritten` that have shrunk or were removed. They are written first, because a full disk accepts nothing
-    /// else.
+    /// The replicated records in `unwritten` that have shrunk or were removed. They are written
+    /// first, because a full disk accepts nothing else.
     smaller: BTreeSet<RecordId>,
-    /// The latest edits of replicated records that lost against a concurrent edit and are not on disk yet.
+    /// The latest edits of replicated records that lost against a concurrent edit and are not on
+    /// disk yet.
     unwritten_lost: VecDeque<LostEdit>,
-    /// Edits of replicated records that lost a conflict and were dropped from the list of such edits, but have yet to be deleted from the
-    /// disk. Any beyond `LOST_MAX` are removed at the next start.
+    /// Edits of replicated records that lost a conflict and were dropped from the list of such
+    /// edits, but have yet to be deleted from the disk. Any beyond `LOST_MAX` are removed at the
+    /// next start.
     forgotten: VecDeque<LostEdit>,
     /// Since when another process has been using the file that stores the replicated records.
     in_use: Option<Instant>,
@@ -125,7 +132,8 @@ pub enum RecordWriteError {
     Refused(RecordRefusal),
     /// The disk failed.
     Disk(StoreError),
-    /// This node has not received all replicated records yet, so the change might clash with a record of the same name on another node.
+    /// This node has not received all replicated records yet, so the change might clash with a
+    /// record of the same name on another node.
     NotCaughtUp,
 }
 
@@ -138,7 +146,8 @@ pub(crate) struct BatchResult {
     pub(crate) missing_at_sender: Vec<Record>,
     /// The number of replicated records in a peer's batch that were refused or unreadable.
     pub(crate) refused: usize,
-    /// The reason for the last refusal of a replicated record in a peer's batch; `None` if that record was unreadable.
+    /// The reason for the last refusal of a replicated record in a peer's batch; `None` if that
+    /// record was unreadable.
     pub(crate) why: Option<RecordRefusal>,
     /// The same, without audit log entries, whose absence changes no response.
     pub(crate) why_serious: Option<RecordRefusal>,
@@ -146,7 +155,8 @@ pub(crate) struct BatchResult {
     pub(crate) last: Option<RecordId>,
 }
 
-/// Used share of the space for replicated records, in thousandths, from which on a warning is logged.
+/// Used share of the space for replicated records, in thousandths, from which on a warning is
+/// logged.
 const NEARLY_FULL: u32 = 800;
 
 impl ReplicatedRecords {
@@ -189,7 +199,8 @@ impl ReplicatedRecords {
         let (store, loaded) = open(&mut |record| state.replica.load(&record));
         let error = store.trouble().cloned();
         if let Some(error) = &error {
-            // With only a part of the records, keys could be valid whose revocation is in the other part.
+            // With only a part of the records, keys could be valid whose revocation is in the other
+            // part.
             state.replica = Replica::default();
             if *error != StoreError::NoStateDir {
                 log(&format!(
@@ -281,7 +292,8 @@ impl ReplicatedRecords {
         self.keys.is_incomplete.load(Relaxed)
     }
 
-    /// Returns whether the file of the records exists and has all of them. Creates it if there are none. Blocks.
+    /// Returns whether the file of the records exists and has all of them. Creates it if there are
+    /// none. Blocks.
     pub(crate) fn complete_file(&self) -> bool {
         let _at_work = self.write_lock();
         self.unwritten.load(Relaxed) == 0 && (self.root() != 0 || self.store.create().is_ok())
@@ -296,7 +308,8 @@ impl ReplicatedRecords {
         self.is_blank
     }
 
-    /// Locks out other changes to replicated records on this node, for code that checks a record before it changes it.
+    /// Locks out other changes to replicated records on this node, for code that checks a record
+    /// before it changes it.
     pub fn lock_changes(&self) -> MutexGuard<'_, ()> {
         lock(&self.change_lock)
     }
@@ -347,8 +360,8 @@ impl ReplicatedRecords {
         })
     }
 
-    /// Adds an entry to the audit log. The command has already been carried out, so the entry takes effect before it is stored: see
-    /// [`Self::wait_for_audit`].
+    /// Adds an entry to the audit log. The command has already been carried out, so the entry takes
+    /// effect before it is stored: see [`Self::wait_for_audit`].
     pub(crate) fn append_audit(
         &self,
         next: impl FnOnce(&audit::AuditTail) -> (RecordEdit, audit::AuditTail),
@@ -381,8 +394,8 @@ impl ReplicatedRecords {
         }
     }
 
-    /// Merges a batch of replicated records from another node. It takes effect before it is stored: an API key that was revoked elsewhere
-    /// is refused at once.
+    /// Merges a batch of replicated records from another node. It takes effect before it is stored:
+    /// an API key that was revoked elsewhere is refused at once.
     pub(crate) fn merge_batch(&self, batch: &[u8]) -> BatchResult {
         let wall = self.world.wall_time();
         let mut state = self.state();
@@ -511,8 +524,8 @@ impl ReplicatedRecords {
         look(&lock(&self.documents))
     }
 
-    /// Returns the changes to configuration documents that this node has not applied. `has` says whether a change is applied, and one that
-    /// is will not be checked again.
+    /// Returns the changes to configuration documents that this node has not applied. `has` says
+    /// whether a change is applied, and one that is will not be checked again.
     pub fn unfollowed_changes(&self, has: impl Fn(&ChangeRecord) -> bool) -> Vec<ChangeRecord> {
         let mut unfollowed = lock(&self.unfollowed);
         unfollowed.retain(|_, change| !has(change));
@@ -523,7 +536,8 @@ impl ReplicatedRecords {
         look(&self.state().replica)
     }
 
-    /// Whether this node has a replicated record in this version or a later one, and has written it to disk if it keeps records there.
+    /// Whether this node has a replicated record in this version or a later one, and has written it
+    /// to disk if it keeps records there.
     pub(crate) fn is_durable(&self, id: RecordId, stamp: Hlc) -> bool {
         let state = self.state();
         state.replica.knows(id, stamp) && !state.unwritten.contains(&id)
@@ -562,8 +576,9 @@ impl ReplicatedRecords {
 }
 
 impl RecordState {
-    /// Adds a replicated record that has just been written to disk. If another node has changed it during the write, both changes are
-    /// merged, which is refused only if the result is too long; then the caller gets an error although its change is on the disk.
+    /// Adds a replicated record that has just been written to disk. If another node has changed it
+    /// during the write, both changes are merged, which is refused only if the result is too long;
+    /// then the caller gets an error although its change is on the disk.
     fn apply_written(
         &mut self,
         written: Record,

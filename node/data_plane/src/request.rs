@@ -1,7 +1,8 @@
 //! Serves one request in four stages: admit, prepare, act, finish.
 //!
-//! This file defines the order of the steps, with one line for each. The submodules implement them, and no step calls the next. A step ends
-//! the request by returning an error. Optional async steps are wrapped in `when`, so that they cost almost nothing when skipped.
+//! This file defines the order of the steps, with one line for each. The submodules implement them,
+//! and no step calls the next. A step ends the request by returning an error. Optional async steps
+//! are wrapped in `when`, so that they cost almost nothing when skipped.
 
 pub mod admit;
 pub mod answer;
@@ -78,11 +79,13 @@ use http::{Response, request::Parts};
 use http_body::Body as _;
 use std::sync::Arc;
 
-/// A request that has passed the admission checks of its route, such as authentication and rate limits.
+/// A request that has passed the admission checks of its route, such as authentication and rate
+/// limits.
 pub struct AdmittedRequest<'a> {
     pub checked: CheckedRequest<'a>,
     pub live_route: &'a LiveRoute,
-    /// The caller's identity. `None` where the route asks for no credential, or only observes credentials.
+    /// The caller's identity. `None` where the route asks for no credential, or only observes
+    /// credentials.
     pub identity: Option<Arc<Identity>>,
     pub(crate) slots: HeldSlots,
     pub(crate) limit_result: LimitResult<'a>,
@@ -91,8 +94,9 @@ pub struct AdmittedRequest<'a> {
 
 pub type Admission<'a> = Result<AdmittedRequest<'a>, EarlyAnswer<'a>>;
 
-/// Runs the admission stage, which decides from the head whether a request may use a route or is answered at once. Only the signature of a
-/// webhook, and the name of an operation, need the body. `explain` and `diff --impact` run this stage, too.
+/// Runs the admission stage, which decides from the head whether a request may use a route or is
+/// answered at once. Only the signature of a webhook, and the name of an operation, need the body.
+/// `explain` and `diff --impact` run this stage, too.
 pub async fn admit<'a>(
     parts: &mut Parts,
     body: &mut IncomingBody,
@@ -100,7 +104,8 @@ pub async fn admit<'a>(
     kept: &'a mut routing::KeptRoute,
     hooks: &mut impl AdmitHooks,
 ) -> Admission<'a> {
-    // Route. Session cookies are taken out first, so that no later step passes them on. Built-in paths win over routes.
+    // Route. Session cookies are taken out first, so that no later step passes them on. Built-in
+    // paths win over routes.
     let mut checked = head::check(parts, arrival, hooks)?;
     if let Some(logins) = &arrival.snapshot.logins {
         login::begin(logins, &mut checked, parts, arrival, hooks)?;
@@ -126,15 +131,18 @@ pub async fn admit<'a>(
         return Err(EarlyAnswer::Page(ListenerPath::Resource, Box::new(checked)));
     }
     let live = routing::find_route(&mut checked, parts, arrival, kept, hooks)?;
-    // Every rule has to see the headers that the endpoint gets, and placeholders read them before credentials are removed.
+    // Every rule has to see the headers that the endpoint gets, and placeholders read them before
+    // credentials are removed.
     transparency::begin(live, &mut checked, parts, arrival, hooks)?;
     sent_values::keep(live, &mut checked, parts);
-    // A version has its own document, and an operation its own `auth`. Other readings of the path are compared with both.
+    // A version has its own document, and an operation its own `auth`. Other readings of the path
+    // are compared with both.
     let live = routing::choose_version(live, &checked, parts, hooks)?;
     routing::check_route(live, &mut checked, parts, arrival, hooks)?;
     let mut live = routing::choose_operation(live, &checked, parts, hooks)?;
     sent_path::check(live, &mut checked, parts, arrival)?;
-    // Caller. Bans and pressure need to know it, and precede all that waits, because hashes, issuers and bodies are what a flood costs.
+    // Caller. Bans and pressure need to know it, and precede all that waits, because hashes,
+    // issuers and bodies are what a flood costs.
     let mut caller = identify::from_memory(live, parts, &checked, hooks);
     identify::remove_from_query(live, &mut checked, hooks);
     bans::check_on_route(live, &checked, &caller, hooks)?;
@@ -143,7 +151,8 @@ pub async fn admit<'a>(
         identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)
     })
     .await?;
-    // Only an accepted caller, or its body, names an operation. That brings conditions, services and limits, so it precedes those.
+    // Only an accepted caller, or its body, names an operation. That brings conditions, services
+    // and limits, so it precedes those.
     let matched = live;
     when(live.has_body_operations, || {
         operation::choose(
@@ -158,11 +167,13 @@ pub async fn admit<'a>(
     })
     .await?;
     conditions::evaluate(live, &mut checked, &mut caller, parts, hooks);
-    // Destination. It precedes overload, which is that of one service. Both precede the limits, so that a shed request is not charged.
+    // Destination. It precedes overload, which is that of one service. Both precede the limits, so
+    // that a shed request is not charged.
     let chosen = choice::first(&mut live, &mut checked, &mut caller, parts, arrival, hooks);
     overload::check(chosen, live, &checked, &caller, parts, hooks)?;
-    // Limits. A slot can be given back and a token cannot, so slots come first. A refused caller is charged before it is told, to slow
-    // down guessing. For others, another node or a store is asked last, once nothing here can refuse them.
+    // Limits. A slot can be given back and a token cannot, so slots come first. A refused caller is
+    // charged before it is told, to slow down guessing. For others, another node or a store is
+    // asked last, once nothing here can refuse them.
     let slots = slots::take(live, &checked, &caller, parts, hooks)?;
     let mut taken = limits::take(live, &checked, &caller, parts, hooks)?;
     when(taken.is_undecided() && caller.is_refused(), || {
@@ -236,8 +247,9 @@ async fn answer(
         || uploads::buffer(admitted, parts, &mut body, context),
     )
     .await?;
-    // Processors come next, because all later steps work on what they leave. The steps up to `prepare::action` read the caller's headers,
-    // which it takes away. The copy for fallbacks is made last of them, so that it has nothing of one service.
+    // Processors come next, because all later steps work on what they leave. The steps up to
+    // `prepare::action` read the caller's headers, which it takes away. The copy for fallbacks is
+    // made last of them, so that it has nothing of one service.
     let mut awaited = None;
     when(admitted.live_route.has_processors, || {
         process::request(&mut awaited, admitted, parts, &mut body, context)
@@ -260,7 +272,8 @@ async fn answer(
     if whole_response::takes(admitted.live_route) {
         whole_response::ask(&mut awaited, &mut action, admitted, parts, context);
     }
-    // Only a valid request is copied or looked up in the cache. Both need it before it is translated to gRPC.
+    // Only a valid request is copied or looked up in the cache. Both need it before it is
+    // translated to gRPC.
     when(admitted.live_route.route.files.is_some(), || {
         files::try_first(&mut action, admitted, parts, context)
     })
@@ -305,7 +318,8 @@ async fn answer(
                 .await?
         }
         PreparedAction::Forward(prepared) => {
-            // An endpoint may take minutes, in which the request would keep all routes of a replaced revision in memory.
+            // An endpoint may take minutes, in which the request would keep all routes of a
+            // replaced revision in memory.
             context.snapshot.keep_only_for_report();
             let context = &mut context.for_forwarding(prepared, &admitted.checked);
             forward::forward(&prepared.to, &mut prepared.request, context)
@@ -315,7 +329,8 @@ async fn answer(
     };
 
     // Finish: changes the response for its caller.
-    // The cost is read from the endpoint's own bytes. Mirrors and purges need the response before it is changed for this caller.
+    // The cost is read from the endpoint's own bytes. Mirrors and purges need the response before
+    // it is changed for this caller.
     cost::watch(&mut response, &action, context);
     when(grpc_call::is_open(&action, context), || {
         grpc_call::finish(&mut action, &mut response, context)
@@ -331,7 +346,8 @@ async fn answer(
         mcp::add_mark(response.headers_mut(), &action, context);
         apart(|| operation_list::finish(&mut response, admitted, parts, context)).await?;
     }
-    // The route's edits follow all that shoal writes, so that they win. Compression is last, because no step can read its result.
+    // The route's edits follow all that shoal writes, so that they win. Compression is last,
+    // because no step can read its result.
     finish::adapt_response(&mut response, &action, admitted, context);
     finish::edit_response(&mut response, admitted, context);
     Ok(if let Some(compression) = compression {
@@ -341,8 +357,8 @@ async fn answer(
     })
 }
 
-/// Serves one request, and always returns a response. The request is counted and logged when the response body ends. `interims` is `None`
-/// if the caller accepts no interim responses.
+/// Serves one request, and always returns a response. The request is counted and logged when the
+/// response body ends. `interims` is `None` if the caller accepts no interim responses.
 pub(crate) async fn serve(
     connection: &Arc<ConnectionContext>,
     parts: &mut Parts,
@@ -367,7 +383,8 @@ pub(crate) async fn serve(
     response
 }
 
-/// Serves a request without a body, for the tests of `node`. If `serve` were public, fewer of its steps would be inlined.
+/// Serves a request without a body, for the tests of `node`. If `serve` were public, fewer of its
+/// steps would be inlined.
 #[cfg(feature = "for-tests")]
 pub fn serve_for_test<'a>(
     connection: &'a Arc<ConnectionContext>,
@@ -388,7 +405,8 @@ mod tests {
         size_of::<F>()
     }
 
-    /// A request touches most of its state, which has to share the CPU's 32 KiB L1 cache with the stack.
+    /// A request touches most of its state, which has to share the CPU's 32 KiB L1 cache with the
+    /// stack.
     #[test]
     fn the_state_of_a_request_stays_small() {
         let sizes = [

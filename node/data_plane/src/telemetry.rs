@@ -1,8 +1,9 @@
 //! Metrics, logs and traces of a node.
 //!
-//! All of them belong to one node. There is no global recorder, so that one process can run many nodes. Requests use metric handles that
-//! were created with their configuration revision, and only update atomic values. Formatting, writing and locking happen elsewhere. Data
-//! that cannot be stored in time is dropped and counted, and delays no request.
+//! All of them belong to one node. There is no global recorder, so that one process can run many
+//! nodes. Requests use metric handles that were created with their configuration revision, and only
+//! update atomic values. Formatting, writing and locking happen elsewhere. Data that cannot be
+//! stored in time is dropped and counted, and delays no request.
 
 pub mod access_log;
 pub mod answer_counts;
@@ -58,7 +59,8 @@ pub struct Telemetry {
 }
 
 impl Telemetry {
-    /// Creates a node's telemetry. `workers` is the number of threads that write lines of the access log.
+    /// Creates a node's telemetry. `workers` is the number of threads that write lines of the
+    /// access log.
     pub fn new(
         metrics: Arc<Metrics>,
         events: Arc<EventLog>,

@@ -1,11 +1,13 @@
 //! Usage statistics: how much each client has used each route, over time and across the cluster.
 //!
-//! Each node process writes its counts to its own files: one for each day and two for each hour. A file grows only by appending numbered
-//! versions, and other members keep copies of it. A report adds up the newest copy of each file, so nothing is counted twice, regardless of
-//! how the files were replicated.
+//! Each node process writes its counts to its own files: one for each day and two for each hour. A
+//! file grows only by appending numbered versions, and other members keep copies of it. A report
+//! adds up the newest copy of each file, so nothing is counted twice, regardless of how the files
+//! were replicated.
 //!
-//! A request is counted in a table of its worker (`telemetry/usage_counts.rs`). Every five seconds, these tables become the next version of
-//! the node's files. The node offers them to two other members, which fetch what they lack.
+//! A request is counted in a table of its worker (`telemetry/usage_counts.rs`). Every five seconds,
+//! these tables become the next version of the node's files. The node offers them to two other
+//! members, which fetch what they lack.
 
 mod blocks;
 mod caller_page;
@@ -67,14 +69,16 @@ pub trait UsagePeers: Send + Sync {
     /// Returns the members that are alive, including this node.
     fn members(&self) -> Vec<UsageMember>;
 
-    /// Returns the nodes to which this one has a cluster connection, each with its generation: the time at which its process started, in
-    /// milliseconds. They may not be members yet.
+    /// Returns the nodes to which this one has a cluster connection, each with its generation: the
+    /// time at which its process started, in milliseconds. They may not be members yet.
     fn linked(&self) -> BTreeMap<Arc<str>, u64>;
 
-    /// Returns the cluster members that have stopped responding, each with a text that says for how long.
+    /// Returns the cluster members that have stopped responding, each with a text that says for how
+    /// long.
     fn gone(&self) -> Vec<(Arc<str>, String)>;
 
-    /// Sends an encoded question about usage to a cluster member, which passes it to `Usage::answer`, and returns the reply.
+    /// Sends an encoded question about usage to a cluster member, which passes it to
+    /// `Usage::answer`, and returns the reply.
     fn ask<'a>(
         &'a self,
         member: &'a str,
@@ -84,7 +88,8 @@ pub trait UsagePeers: Send + Sync {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AskFailure {
-    /// The member runs a release of shoal that keeps no usage statistics, and so does not know the question.
+    /// The member runs a release of shoal that keeps no usage statistics, and so does not know the
+    /// question.
     Unknown,
     Unreachable(String),
 }
@@ -111,8 +116,9 @@ pub struct Usage {
     environment: UsageEnvironment,
     /// When this run of the node began, in seconds since 1970.
     started: u64,
-    /// The usage files and their state. The lock is held during disk operations. It is asynchronous, so work that is cancelled while it
-    /// waits for the lock, as when a disk hangs, leaves nothing behind.
+    /// The usage files and their state. The lock is held during disk operations. It is
+    /// asynchronous, so work that is cancelled while it waits for the lock, as when a disk hangs,
+    /// leaves nothing behind.
     state: Arc<tokio::sync::Mutex<UsageState>>,
     wanted: Mutex<WantedFiles>,
     /// Notified when another member has offered a usage file that this node has to fetch.
@@ -133,9 +139,11 @@ struct UsageState {
 pub struct UsageStatus {
     pub(crate) files: usize,
     pub bytes: u64,
-    /// The number of usage files whose replication lags: a member that should keep a copy has not confirmed the version before the newest.
+    /// The number of usage files whose replication lags: a member that should keep a copy has not
+    /// confirmed the version before the newest.
     pub files_without_copies: usize,
-    /// The number of requests that were counted under `(others)`, because the day's usage file had no room for their client.
+    /// The number of requests that were counted under `(others)`, because the day's usage file had
+    /// no room for their client.
     pub counted_together: u64,
     /// Why usage counts cannot be written to the disk.
     pub trouble: Option<String>,
@@ -171,7 +179,8 @@ impl Usage {
         lock(&self.status).clone()
     }
 
-    /// Answers another member's encoded question about usage. `None` for a question that this release does not know.
+    /// Answers another member's encoded question about usage. `None` for a question that this
+    /// release does not know.
     pub(crate) async fn answer(self: &Arc<Self>, question: &str) -> Option<Bytes> {
         let question = UsageQuestion::decode(&*URL_SAFE_NO_PAD.decode(question).ok()?)
             .ok()?
@@ -243,8 +252,8 @@ impl Usage {
         )
     }
 
-    /// Runs `work` with the locked usage state on a thread that may block. Loads the files of earlier runs first, unless that has been
-    /// done.
+    /// Runs `work` with the locked usage state on a thread that may block. Loads the files of
+    /// earlier runs first, unless that has been done.
     async fn with_state<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self, &mut UsageState) -> T + Send + 'static,

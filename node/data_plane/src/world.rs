@@ -1,4 +1,5 @@
-//! The production implementation of [`World`], the interface to the machine's clock, sockets, DNS resolver, threads and files.
+//! The production implementation of [`World`], the interface to the machine's clock, sockets, DNS
+//! resolver, threads and files.
 
 #![expect(
     clippy::disallowed_methods,
@@ -81,13 +82,15 @@ impl RealWorld {
     }
 }
 
-/// A source of files that are not on the disk, such as secrets in Azure Key Vault. Both methods return `None` for a path on the disk.
+/// A source of files that are not on the disk, such as secrets in Azure Key Vault. Both methods
+/// return `None` for a path on the disk.
 pub trait RemoteFiles: Send + Sync {
     fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>>;
     fn stamp(&self, path: &Path) -> Option<io::Result<FileStamp>>;
 }
 
-/// Blocks until a future is done. It runs on a thread and a runtime of its own, so the caller may be on any thread.
+/// Blocks until a future is done. It runs on a thread and a runtime of its own, so the caller may
+/// be on any thread.
 pub(crate) fn run_apart<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let running = thread::Builder::new()
@@ -105,7 +108,8 @@ pub(crate) fn run_apart<T: Send>(future: impl Future<Output = T> + Send) -> io::
     })
 }
 
-/// The time for log lines, which are also written where no [`World`] is at hand. It must not influence decisions.
+/// The time for log lines, which are also written where no [`World`] is at hand. It must not
+/// influence decisions.
 pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
@@ -178,7 +182,8 @@ impl World for RealWorld {
     }
 }
 
-/// The largest file that is read whole: more than any configuration, certificate or token needs. It stops the reading of an endless device.
+/// The largest file that is read whole: more than any configuration, certificate or token needs. It
+/// stops the reading of an endless device.
 const FILE_MAX: u64 = 64 << 20;
 
 #[derive(Default)]
@@ -221,7 +226,8 @@ fn replace(path: &Path, content: &[u8], mode: u32, owner: &DirectoryOwner) -> io
     }
 }
 
-/// How long to wait for a file lock. Backups and commands of operators hold it for as long as they read the file.
+/// How long to wait for a file lock. Backups and commands of operators hold it for as long as they
+/// read the file.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -276,7 +282,8 @@ impl DiskFile for RealFile {
         match locked {
             Ok(()) => {}
             Err(std::fs::TryLockError::WouldBlock) => return Err(io::ErrorKind::WouldBlock.into()),
-            // Some network file systems have no locks. There the operator has to make sure that each node has a folder of its own.
+            // Some network file systems have no locks. There the operator has to make sure that
+            // each node has a folder of its own.
             Err(std::fs::TryLockError::Error(error))
                 if error.kind() == io::ErrorKind::Unsupported => {}
             Err(std::fs::TryLockError::Error(error)) => return Err(error),

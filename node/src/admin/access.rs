@@ -1,8 +1,9 @@
 //! Access control for the admin API: checks a request's host name, `Origin` and token.
 //!
-//! A web page can make a browser send requests to a loopback address. It cannot forge the `Host` of such a request, except with a domain
-//! of its own that resolves to that address (DNS rebinding), and it cannot hide the `Origin`. Both are checked for all requests, also for
-//! those with a valid token, because the browser may know the token.
+//! A web page can make a browser send requests to a loopback address. It cannot forge the `Host` of
+//! such a request, except with a domain of its own that resolves to that address (DNS rebinding),
+//! and it cannot hide the `Origin`. Both are checked for all requests, also for those with a valid
+//! token, because the browser may know the token.
 
 use super::error::AdminError;
 use actors::credentials::api_keys::strip_bearer;
@@ -15,7 +16,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The number of wrong admin tokens within [`LOCKOUT_WINDOW`] after which further wrong ones are told to wait.
+/// The number of wrong admin tokens within [`LOCKOUT_WINDOW`] after which further wrong ones are
+/// told to wait.
 const FAILURES_MAX: usize = 10;
 
 const LOCKOUT_WINDOW: Duration = Duration::from_secs(60);
@@ -25,7 +27,8 @@ pub struct AccessPolicy {
     pub token: Secret,
     /// The named tokens of the configuration file, each with its roles.
     pub tokens: Vec<AdminToken>,
-    /// The rules of `[[admin.operators]]`, which give admin roles to holders of an authentication provider's tokens.
+    /// The rules of `[[admin.operators]]`, which give admin roles to holders of an authentication
+    /// provider's tokens.
     pub operators: Vec<OperatorRule>,
     pub is_metrics_public: bool,
     pub hosts: AdminHosts,
@@ -36,15 +39,16 @@ pub struct AccessPolicy {
 pub struct AdminHosts {
     /// The address that the listener is bound to.
     pub bound: SocketAddr,
-    /// The names of the listener's certificate, in lower case. `*.` in front stands for one label. `localhost` and names below it always
-    /// count.
+    /// The names of the listener's certificate, in lower case. `*.` in front stands for one label.
+    /// `localhost` and names below it always count.
     pub names: Vec<String>,
     /// Whether the listener has TLS, so that an `Origin` has to begin with `https://`.
     pub tls: bool,
 }
 
 impl AccessPolicy {
-    /// Checks that the request's host is a name of the admin listener. Any other is refused with 421.
+    /// Checks that the request's host is a name of the admin listener. Any other is refused
+    /// with 421.
     pub(super) fn check_host(&self, head: &Parts) -> Result<(), AdminError> {
         let authority = authority(head).ok_or(AdminError::MissingHost)?;
         if self.hosts.contains(&authority) {
@@ -54,11 +58,12 @@ impl AccessPolicy {
         }
     }
 
-    /// Refuses what a page of another origin has sent. Behind a route, the console's own origin is the forwarded one. A page cannot send
-    /// those headers without a preflight, which lacks them.
+    /// Refuses what a page of another origin has sent. Behind a route, the console's own origin is
+    /// the forwarded one. A page cannot send those headers without a preflight, which lacks them.
     pub(super) fn check_origin(&self, head: &Parts) -> Result<(), AdminError> {
         let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
-        // A route may have removed `Origin`. A link from another site is harmless, because that site cannot read the response.
+        // A route may have removed `Origin`. A link from another site is harmless, because that
+        // site cannot read the response.
         let is_link = head.method.is_safe() && text("sec-fetch-mode") != Some("cors");
         if matches!(text("sec-fetch-site"), Some("same-site" | "cross-site")) && !is_link {
             return Err(AdminError::Origin);
@@ -91,8 +96,8 @@ impl AccessPolicy {
             .is_some_and(|token| is_same_token(token, self.token.reveal().as_bytes()))
     }
 
-    /// Returns the named token that the request has. It always compares with all tokens, so that the time taken does not show which one
-    /// matched.
+    /// Returns the named token that the request has. It always compares with all tokens, so that
+    /// the time taken does not show which one matched.
     pub(super) fn named_token(&self, headers: &HeaderMap) -> Option<&AdminToken> {
         let given = bearer_token(headers)?;
 
@@ -116,8 +121,8 @@ pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
 }
 
 impl AdminHosts {
-    /// Whether the admin listener answers under this host. DNS cannot redirect an IP address, so a listener that is bound to all addresses
-    /// accepts any address as its host.
+    /// Whether the admin listener answers under this host. DNS cannot redirect an IP address, so a
+    /// listener that is bound to all addresses accepts any address as its host.
     fn contains(&self, authority: &Authority) -> bool {
         let host = authority.host().to_ascii_lowercase();
         let host = host.strip_suffix('.').unwrap_or(&host);
@@ -149,7 +154,8 @@ fn covers(name: &str, host: &str) -> bool {
     }
 }
 
-/// The host of the request: the authority of its URI if there is one, as in HTTP/2, and else the `Host` header.
+/// The host of the request: the authority of its URI if there is one, as in HTTP/2, and else the
+/// `Host` header.
 fn authority(head: &Parts) -> Option<Authority> {
     let mut hosts = head.headers.get_all(header::HOST).iter();
     let authority = match (head.uri.authority(), hosts.next()) {
@@ -169,20 +175,22 @@ fn authority(head: &Parts) -> Option<Authority> {
     plain.then_some(authority)
 }
 
-/// Compares two tokens. Takes the same time for every token of the right length, so that a token cannot be guessed byte by byte.
-/// An empty token matches nothing.
+/// Compares two tokens. Takes the same time for every token of the right length, so that a token
+/// cannot be guessed byte by byte. An empty token matches nothing.
 fn is_same_token(given: &[u8], token: &[u8]) -> bool {
     !token.is_empty() && verify_slices_are_equal(given, token).is_ok()
 }
 
-/// Counts recent admin API requests with a wrong token, so that further ones can be told to wait. A valid token is accepted at any time.
+/// Counts recent admin API requests with a wrong token, so that further ones can be told to wait. A
+/// valid token is accepted at any time.
 #[derive(Debug, Default)]
 pub(super) struct Lockout {
     failures: VecDeque<Instant>,
 }
 
 impl Lockout {
-    /// Returns how long to wait if there were [`FAILURES_MAX`] wrong tokens within [`LOCKOUT_WINDOW`].
+    /// Returns how long to wait if there were [`FAILURES_MAX`] wrong tokens within
+    /// [`LOCKOUT_WINDOW`].
     pub(super) fn record_failure(&mut self, now: Instant) -> Option<Duration> {
         while self
             .failures

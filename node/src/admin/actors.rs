@@ -1,8 +1,8 @@
-//! Admin API handlers for actors (supervised background tasks): the list, one actor with its state, its history of restarts, and fault
-//! injection drills.
+//! Admin API handlers for actors (supervised background tasks): the list, one actor with its state,
+//! its history of restarts, and fault injection drills.
 //!
-//! Only the state inside an actor is asked of the actor itself. Everything else is read from its slot in the tree, so a stalled actor is
-//! shown as fast as any other.
+//! Only the state inside an actor is asked of the actor itself. Everything else is read from its
+//! slot in the tree, so a stalled actor is shown as fast as any other.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, error::StoppedAncestor};
 use actors::runtime::inspect::{
@@ -155,8 +155,8 @@ impl AdminRequest<'_> {
         Ok(Reply::json(&report).status(StatusCode::ACCEPTED))
     }
 
-    /// Returns the stopped ancestor of an actor that is closest to the root of the supervision tree. `None` if all its ancestors are
-    /// running.
+    /// Returns the stopped ancestor of an actor that is closest to the root of the supervision
+    /// tree. `None` if all its ancestors are running.
     fn stopped_ancestor(&self, id: &ActorPath) -> Option<StoppedAncestor> {
         let mut views: Vec<ActorStatus> = self
             .backend
@@ -257,7 +257,8 @@ fn actor_report(view: &ActorStatus, now: Instant) -> ActorReport {
     }
 }
 
-/// Adds up the actors below one actor of the supervision tree: their number, those not running, their restarts and their waiting messages.
+/// Adds up the actors below one actor of the supervision tree: their number, those not running,
+/// their restarts and their waiting messages.
 fn sums<'a>(actors: impl Iterator<Item = &'a ActorStatus>) -> ActorSums {
     let mut sums = ActorSums::default();
     for view in actors {
@@ -326,8 +327,8 @@ impl DrillAction {
     }
 }
 
-/// Parses a request for a drill, which injects a fault into an actor. Checks the fields first, because serde's messages would not say what
-/// they are for.
+/// Parses a request for a drill, which injects a fault into an actor. Checks the fields first,
+/// because serde's messages would not say what they are for.
 fn drill_request(body: &Value) -> Result<DrillRequest, String> {
     let fields = body
         .as_object()

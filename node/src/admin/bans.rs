@@ -163,7 +163,8 @@ impl AdminRequest<'_> {
         ))
     }
 
-    /// Parses the body of a request to ban a caller, or to lift a ban, which may name only the caller.
+    /// Parses the body of a request to ban a caller, or to lift a ban, which may name only the
+    /// caller.
     fn ban_order(&self) -> Result<(BanOrder, BanSubject), AdminError> {
         self.query.expect_empty()?;
         let order: BanOrder = self.body()?;

@@ -42,7 +42,8 @@ pub(crate) struct PendingPurge {
     purges: Vec<Purge>,
 }
 
-/// The only field of a route's JSON description that a cache purge needs: whether the route has a cache.
+/// The only field of a route's JSON description that a cache purge needs: whether the route has a
+/// cache.
 #[derive(Deserialize)]
 struct DescribedRoute {
     cache: Option<IgnoredAny>,
@@ -149,8 +150,9 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Whether a GET of the URL leads to one of the operator's own routes at each listener. A path without a host stands for all hosts, so it
-/// must not match another owner's route for a specific host.
+/// Whether a GET of the URL leads to one of the operator's own routes at each listener. A path
+/// without a host stands for all hosts, so it must not match another owner's route for a specific
+/// host.
 fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> bool) -> bool {
     let Some((host, path)) = url.split(['?', '#']).next().and_then(tags::split_url) else {
         return false;
@@ -197,7 +199,8 @@ fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> boo
         .all(is_free)
 }
 
-/// Describes the purge for the audit log: the first few tags, URLs and routes, without queries, which may hold secrets.
+/// Describes the purge for the audit log: the first few tags, URLs and routes, without queries,
+/// which may hold secrets.
 fn audit_changes(order: &PurgeOrder) -> AuditChanges {
     const NAMED: usize = 5;
     let kinds = [
@@ -234,7 +237,8 @@ fn audit_changes(order: &PurgeOrder) -> AuditChanges {
 }
 
 impl PendingPurge {
-    /// Purges this node's cache, and waits for the other members. Those that do not confirm purge once they are reachable again.
+    /// Purges this node's cache, and waits for the other members. Those that do not confirm purge
+    /// once they are reachable again.
     pub(super) async fn make(self, node: &Node) -> PurgeReport {
         let position = node.cache.purge(&self.purges);
         let mut confirmed = vec![node.snapshot.load().gateway.node.name.clone()];

@@ -1,4 +1,5 @@
-//! Admin API handlers that list the certificates a node presents to callers, operators and other nodes, and that request a renewal.
+//! Admin API handlers that list the certificates a node presents to callers, operators and other
+//! nodes, and that request a renewal.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply};
 use crate::node::Node;

@@ -1,7 +1,7 @@
 //! Admin API handlers for clients and their API keys.
 //!
-//! Some fields of a request body are checked before it is deserialized, because serde's error message would not name the field, and would
-//! quote a value that may be a password.
+//! Some fields of a request body are checked before it is deserialized, because serde's error
+//! message would not name the field, and would quote a value that may be a password.
 
 mod changes;
 mod import;
@@ -59,7 +59,8 @@ impl AdminRequest<'_> {
         Ok(listed(list, page.limit, "/v1/clients"))
     }
 
-    /// Returns one page of the clients that match `filter`, sorted by name. Only the records of that page are read.
+    /// Returns one page of the clients that match `filter`, sorted by name. Only the records of
+    /// that page are read.
     fn found_clients(&self, page: &PageRequest, filter: &ListFilter) -> Reply<Page<ClientReport>> {
         let records = self.backend.records();
         let mut names = records.keys.client_names();
@@ -226,7 +227,8 @@ impl AdminRequest<'_> {
         })
     }
 
-    /// Checks whether an API key is valid. This is a POST because URLs are logged and bodies are not.
+    /// Checks whether an API key is valid. This is a POST because URLs are logged and bodies are
+    /// not.
     pub(super) fn verify(self) -> AdminResult<ApiKeyVerdict> {
         self.query.expect_empty()?;
         if !self.json()?.get("key").is_some_and(Value::is_string) {
@@ -246,8 +248,8 @@ impl AdminRequest<'_> {
         }))
     }
 
-    /// Replies with a replicated record, such as a client, and its `ETag`, which changes with the record, but not with the last use of an
-    /// API key.
+    /// Replies with a replicated record, such as a client, and its `ETag`, which changes with the
+    /// record, but not with the last use of an API key.
     fn tagged_record<T: Serialize>(&self, record: &Record, shown: &T) -> Reply<T> {
         Reply::prepared(self.tagged_response(
             json_response_of(shown),
@@ -271,8 +273,8 @@ fn has_text(question: &Value, member: &str) -> Result<bool, AdminError> {
     }
 }
 
-/// Reads `overlap`, the time for which the old key or secret stays valid, from a request body. JSON that is no object, such as `null`,
-/// gives the default.
+/// Reads `overlap`, the time for which the old key or secret stays valid, from a request body. JSON
+/// that is no object, such as `null`, gives the default.
 fn read_overlap(question: &Value) -> Result<Duration, AdminError> {
     if !question.is_object() {
         return Ok(clients::OVERLAP);
@@ -288,8 +290,8 @@ fn read_overlap(question: &Value) -> Result<Duration, AdminError> {
     })
 }
 
-/// Converts up to `count + 1` replicated records, such as clients, to list items with their ids. The extra item shows that there is a next
-/// page.
+/// Converts up to `count + 1` replicated records, such as clients, to list items with their ids.
+/// The extra item shows that there is a next page.
 fn page_items<T>(
     records: impl Iterator<Item = Record>,
     count: usize,

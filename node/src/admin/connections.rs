@@ -1,7 +1,7 @@
 //! The open connections of an admin listener, at most [`CONNECTIONS_MAX`].
 //!
-//! At that limit, a new connection replaces the oldest one that has not sent a valid token. So a caller without a token cannot lock
-//! operators out by holding connections.
+//! At that limit, a new connection replaces the oldest one that has not sent a valid token. So a
+//! caller without a token cannot lock operators out by holding connections.
 
 use cluster::lock;
 use std::{
@@ -25,8 +25,8 @@ pub(super) struct AdminConnection {
 }
 
 impl AdminConnections {
-    /// Registers a new admin connection. At the connection limit, it closes the oldest connection that has not sent a valid token, or
-    /// returns `None` if all of them have sent one.
+    /// Registers a new admin connection. At the connection limit, it closes the oldest connection
+    /// that has not sent a valid token, or returns `None` if all of them have sent one.
     pub(super) fn add(&self) -> Option<Arc<AdminConnection>> {
         let mut connections = self.lock();
         if connections.len() >= CONNECTIONS_MAX {

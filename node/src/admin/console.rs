@@ -1,11 +1,14 @@
 //! The web console: its files, its sign-in, and its buttons for the demo.
 //!
-//! The console reads the same admin API as the `shoal` commands, with a session in place of a token. `sessions` defines sessions;
-//! [`restore`] turns a session cookie back into the token before the request is handled like any other.
+//! The console reads the same admin API as the `shoal` commands, with a session in place of a
+//! token. `sessions` defines sessions; [`restore`] turns a session cookie back into the token
+//! before the request is handled like any other.
 //!
-//! The browser gets the JavaScript modules in `console/web` as they are written; `files.rs` lists them. `console.js` maps addresses to
-//! views. A view is a function from the address to elements. It names the admin API paths that it reads, and `reading.js` draws it again
-//! when one of them responds. `dom.js` changes only the elements that differ. `views/draft.js` checks and applies drafts.
+//! The browser gets the JavaScript modules in `console/web` as they are written; `files.rs` lists
+//! them. `console.js` maps addresses to views. A view is a function from the address to elements.
+//! It names the admin API paths that it reads, and `reading.js` draws it again when one of them
+//! responds. `dom.js` changes only the elements that differ. `views/draft.js` checks and applies
+//! drafts.
 
 mod files;
 mod sessions;
@@ -27,7 +30,8 @@ use std::{
 };
 use strum::VariantArray;
 
-/// The console's content security policy: only its own files may run, and no other site may show it in a frame.
+/// The console's content security policy: only its own files may run, and no other site may show it
+/// in a frame.
 const CONTENT_POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
@@ -41,7 +45,8 @@ pub struct Console {
     world: Arc<dyn World>,
     node: Arc<str>,
     region: Arc<str>,
-    /// The name of the session cookie. A host's cookies are sent to all of its ports, so each node uses its own name.
+    /// The name of the session cookie. A host's cookies are sent to all of its ports, so each node
+    /// uses its own name.
     cookie: String,
     has_tls: bool,
     sessions: Mutex<SessionStore>,
@@ -77,7 +82,8 @@ impl Console {
         has_tls: bool,
         demo: Option<Arc<dyn DemoControl>>,
     ) -> Self {
-        // Browsers accept the prefix only with `Secure`. It keeps other hosts of the domain from setting the cookie.
+        // Browsers accept the prefix only with `Secure`. It keeps other hosts of the domain from
+        // setting the cookie.
         let prefix = if has_tls { "__Host-" } else { "" };
         let name: String = node
             .chars()
@@ -137,9 +143,11 @@ impl Console {
     }
 }
 
-/// If the request has the cookie of a web console session, adds the `Authorization` header with which that session began.
+/// If the request has the cookie of a web console session, adds the `Authorization` header with
+/// which that session began.
 pub(super) fn restore(head: &mut Parts, console: &Console, now: Instant) {
-    // Other ports of the same host count as the same site, so `SameSite` does not keep their pages from sending the cookie.
+    // Other ports of the same host count as the same site, so `SameSite` does not keep their pages
+    // from sending the cookie.
     let is_own = head
         .headers
         .get("sec-fetch-site")
@@ -235,7 +243,8 @@ impl AdminRequest<'_> {
             .header(header::SET_COOKIE, console.set_cookie("", "; Max-Age=0")))
     }
 
-    /// Describes the console session: the operator with all implied roles, the node, and the console's optional features.
+    /// Describes the console session: the operator with all implied roles, the node, and the
+    /// console's optional features.
     pub(super) fn session(self) -> AdminResult<ConsoleSession> {
         self.query.expect_empty()?;
         let console = self.backend.console();

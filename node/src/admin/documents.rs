@@ -1,5 +1,5 @@
-//! The admin API handlers for the configuration that the cluster holds: its documents (named configuration files), their history, and
-//! changes of them.
+//! The admin API handlers for the configuration that the cluster holds: its documents (named
+//! configuration files), their history, and changes of them.
 
 mod directories;
 mod options;
@@ -34,7 +34,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::{net::SocketAddr, sync::Arc};
 
-/// The largest request body with a configuration document. It has room for the largest document with JSON escapes.
+/// The largest request body with a configuration document. It has room for the largest document
+/// with JSON escapes.
 pub(super) const DOCUMENT_BODY_MAX: usize = 5 * DOCUMENT_MAX / 2;
 
 /// A parsed request to change configuration documents, which has yet to be carried out.
@@ -175,8 +176,9 @@ impl<'a> AdminRequest<'a> {
         Ok(self.pending(request))
     }
 
-    /// Shows what a change of a configuration document would do, as a dry run for operators who may only read. At a node that is configured
-    /// from local files, a document that the cluster lacks is compared with those files.
+    /// Shows what a change of a configuration document would do, as a dry run for operators who may
+    /// only read. At a node that is configured from local files, a document that the cluster lacks
+    /// is compared with those files.
     pub(super) fn diff_document(self, name: &str) -> AdminResult<ChangeReport> {
         check_name(name)?;
         let documents = self.documents()?;
@@ -187,7 +189,8 @@ impl<'a> AdminRequest<'a> {
         } else {
             name
         };
-        // A confined operator is told here what `apply` would refuse. Files have no owners, so a comparison with them is free.
+        // A confined operator is told here what `apply` would refuse. Files have no owners, so a
+        // comparison with them is free.
         let confinement = if replaces_files || self.operator.documents.is_none() {
             None
         } else {
@@ -208,7 +211,8 @@ impl<'a> AdminRequest<'a> {
         }))
     }
 
-    /// Checks that the operator may change the configuration document `name`, and reads the options of the change from the query.
+    /// Checks that the operator may change the configuration document `name`, and reads the options
+    /// of the change from the query.
     fn change_of(&self, name: &str) -> Result<ChangeRequest, AdminError> {
         check_name(name)?;
         let confinement = self.confinement_for(name)?;
@@ -218,7 +222,8 @@ impl<'a> AdminRequest<'a> {
         })
     }
 
-    /// Returns the name patterns of the documents that the operator is restricted to, if any. Fails if it may not change `name`.
+    /// Returns the name patterns of the documents that the operator is restricted to, if any. Fails
+    /// if it may not change `name`.
     fn confinement_for(&self, name: &str) -> Result<Option<Arc<[Arc<str>]>>, AdminError> {
         if !self.operator.may_change(name) {
             let patterns = self
@@ -245,7 +250,8 @@ impl<'a> AdminRequest<'a> {
         self.expectation(tag.as_ref(), served.map(|served| served.revision))
     }
 
-    /// Checks `If-Match` and `If-None-Match` against `tag`, which is `None` if the resource does not exist.
+    /// Checks `If-Match` and `If-None-Match` against `tag`, which is `None` if the resource does
+    /// not exist.
     fn expectation(
         &self,
         tag: Option<&EntityTag>,
@@ -266,7 +272,8 @@ impl<'a> AdminRequest<'a> {
         })
     }
 
-    /// Reads a configuration document from the request body: one TOML file, or JSON with `main` and `files`.
+    /// Reads a configuration document from the request body: one TOML file, or JSON with `main` and
+    /// `files`.
     fn content(&self) -> Result<Arc<DocumentContent>, AdminError> {
         let AdminBody::Whole(body) = self.body else {
             return Err(AdminError::DocumentTooLarge);
@@ -307,8 +314,8 @@ impl<'a> AdminRequest<'a> {
     }
 }
 
-/// Deserializes a JSON object, for handlers with their own error message. `None` also for a list, which serde would take as the fields in
-/// order.
+/// Deserializes a JSON object, for handlers with their own error message. `None` also for a list,
+/// which serde would take as the fields in order.
 pub(super) fn read_object<T: DeserializeOwned>(body: Value) -> Option<T> {
     if body.is_object() {
         serde_json::from_value(body).ok()

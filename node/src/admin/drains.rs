@@ -1,7 +1,9 @@
-//! Admin API handlers that drain or undrain an endpoint, on this node or on all members, and report where the command took effect.
+//! Admin API handlers that drain or undrain an endpoint, on this node or on all members, and report
+//! where the command took effect.
 //!
-//! This node runs the command first, so a command that it refuses changes nothing anywhere. Each member checks for itself whether the
-//! endpoint is its last healthy one. Commands are not stored, so a member that misses one keeps its previous state.
+//! This node runs the command first, so a command that it refuses changes nothing anywhere. Each
+//! member checks for itself whether the endpoint is its last healthy one. Commands are not stored,
+//! so a member that misses one keeps its previous state.
 
 use super::{
     AdminBackend as _, AdminError, AdminRequest, AdminResult, NodeBackend, Reply,
@@ -113,7 +115,8 @@ impl AdminRequest<'_> {
         }
     }
 
-    /// Reads a body whose fields are all true or false. The message of serde would not name the field with a wrong value.
+    /// Reads a body whose fields are all true or false. The message of serde would not name the
+    /// field with a wrong value.
     fn switches<T: DeserializeOwned>(&self, known: &[&str]) -> Result<T, AdminError> {
         let invalid = |detail: String| AdminError::InvalidBody { detail };
         let body = self.json()?;
@@ -192,7 +195,8 @@ fn add_outcomes(report: &mut DrainReport, answers: Vec<MemberAnswer>) {
     report.unconfirmed.extend(silent);
 }
 
-/// Adds to a drain report the state of the endpoint at the other members, which were not asked to drain it.
+/// Adds to a drain report the state of the endpoint at the other members, which were not asked to
+/// drain it.
 fn add_others(report: &mut DrainReport, answers: Vec<MemberAnswer>) {
     let (pages, silent) = read_pages::<NamedUpstream>(answers);
     for (member, page) in pages {

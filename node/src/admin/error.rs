@@ -13,7 +13,8 @@ use data_plane::{
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use std::time::Duration;
 
-/// The `WWW-Authenticate` value that tells browsers and libraries that they may send a name and a password.
+/// The `WWW-Authenticate` value that tells browsers and libraries that they may send a name and a
+/// password.
 const PASSWORD_CHALLENGE: &str = "Basic realm=\"shoal admin\", charset=\"UTF-8\"";
 
 #[derive(Debug)]
@@ -158,7 +159,8 @@ pub(super) enum AdminError {
         detail: String,
     },
     DocumentTooLarge,
-    /// The route, service or limit cannot be changed on its own: it is defined in a file, or in a document with others.
+    /// The route, service or limit cannot be changed on its own: it is defined in a file, or in a
+    /// document with others.
     Owned {
         detail: String,
     },

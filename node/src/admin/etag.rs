@@ -1,4 +1,5 @@
-//! An `ETag` is a hash of the content this node holds: two nodes with the same content have the same tag.
+//! An `ETag` is a hash of the content this node holds: two nodes with the same content have the
+//! same tag.
 
 use http::{HeaderMap, HeaderValue, header};
 
@@ -16,7 +17,8 @@ impl EntityTag {
         Self(format!("\"{hash:032x}\""))
     }
 
-    /// Creates an `ETag` from an id in digits that the content already has, such as a configuration revision, instead of hashing it.
+    /// Creates an `ETag` from an id in digits that the content already has, such as a configuration
+    /// revision, instead of hashing it.
     pub(super) fn named(name: &str) -> Self {
         Self(format!("\"{name}\""))
     }

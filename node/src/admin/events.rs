@@ -1,8 +1,10 @@
-//! Admin API handlers for the event log: this node's events, and the events of all members merged into one timeline.
+//! Admin API handlers for the event log: this node's events, and the events of all members merged
+//! into one timeline.
 //!
-//! The timeline uses the clock of the node that handles the request. When another member replies, its clock offset is estimated and its
-//! timestamps are corrected. The margin of error depends on the round-trip time, and is included in the response. Events that are closer
-//! together than this margin may have happened in the opposite order.
+//! The timeline uses the clock of the node that handles the request. When another member replies,
+//! its clock offset is estimated and its timestamps are corrected. The margin of error depends on
+//! the round-trip time, and is included in the response. Events that are closer together than this
+//! margin may have happened in the opposite order.
 
 use super::{AdminRequest, AdminResult, Reply};
 use api::{
@@ -22,7 +24,8 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// Equal events that several nodes report within this time are merged, since some notice a lost member later than others.
+/// Equal events that several nodes report within this time are merged, since some notice a lost
+/// member later than others.
 const TOGETHER: Duration = Duration::from_secs(15);
 
 /// Which events a request asks for.
@@ -99,14 +102,16 @@ struct ClockDifference {
 }
 
 impl ClockDifference {
-    /// Estimates the clock difference to a member. `theirs` is what the member's clock showed at some time while this node `waited`.
+    /// Estimates the clock difference to a member. `theirs` is what the member's clock showed at
+    /// some time while this node `waited`.
     fn of(waited: &Range<SystemTime>, theirs: u64) -> Self {
         let [asked, answered, theirs] =
             [unix_millis(waited.start), unix_millis(waited.end), theirs].map(u64::cast_signed);
         // Milliseconds are cut off on both sides.
         let error = answered.saturating_sub(asked).max(0) / 2 + 1;
         let ahead = theirs.saturating_sub(asked.midpoint(answered));
-        // The clocks may well be the same, and times that are left alone do not change from one request to the next.
+        // The clocks may well be the same, and times that are left alone do not change from one
+        // request to the next.
         if ahead.saturating_abs() <= error {
             Self {
                 ahead: 0,
@@ -118,7 +123,8 @@ impl ClockDifference {
     }
 }
 
-/// Merges the reports of several nodes about the same event. Reports and events are paired with their clock-corrected times.
+/// Merges the reports of several nodes about the same event. Reports and events are paired with
+/// their clock-corrected times.
 fn join_reports(mut reports: Vec<(i64, NodeEvent)>) -> Vec<(i64, ClusterEvent)> {
     reports.sort_by_key(|(at, _)| *at);
     let mut merged = Vec::<(i64, ClusterEvent)>::new();
@@ -244,7 +250,8 @@ mod tests {
         UNIX_EPOCH + Duration::from_millis(millis)
     }
 
-    /// Builds a member's event list as if its clock were `ahead` milliseconds fast and its reply took 10 ms.
+    /// Builds a member's event list as if its clock were `ahead` milliseconds fast and its reply
+    /// took 10 ms.
     fn answer(member: &str, ahead: u64, events: &[(u64, &'static str, &str)]) -> MemberAnswer {
         let log = EventLog::default();
         for (when, what, about) in events {

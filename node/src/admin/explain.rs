@@ -1,8 +1,9 @@
 //! Explains what would happen to a request, and why.
 //!
-//! `admit`, the stage that decides real requests, also decides the explained one, on the same snapshot and the same limiter. Only the
-//! hooks differ: those of a real request take tokens from limits, and `ExplainHooks` take none, look at all routes instead of stopping
-//! at the first, and record each step. So an explanation always agrees with what is served, and changes nothing.
+//! `admit`, the stage that decides real requests, also decides the explained one, on the same
+//! snapshot and the same limiter. Only the hooks differ: those of a real request take tokens from
+//! limits, and `ExplainHooks` take none, look at all routes instead of stopping at the first, and
+//! record each step. So an explanation always agrees with what is served, and changes nothing.
 //!
 //! An explanation does not say whether the endpoint can be reached, or how it would respond.
 
@@ -63,8 +64,9 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-/// The most entries in each list of alternatives that `shoal explain` shows: routes that match the request but rank lower, routes that do
-/// not match it, and excluded endpoints. Routes are listed best first.
+/// The most entries in each list of alternatives that `shoal explain` shows: routes that match the
+/// request but rank lower, routes that do not match it, and excluded endpoints. Routes are listed
+/// best first.
 const OTHERS_MAX: usize = 20;
 
 /// Explains a request on a running node.
@@ -113,7 +115,8 @@ pub(crate) struct ExplainContext<'a> {
     pub(crate) bans: Option<&'a Bans>,
     pub(crate) keys: &'a ApiKeyRegistry,
     pub(crate) login_throttle: &'a LoginThrottle,
-    /// The longest time for which any region of the cluster has been unreachable from this node. Zero if all are reachable.
+    /// The longest time for which any region of the cluster has been unreachable from this node.
+    /// Zero if all are reachable.
     pub(crate) region_silence: Duration,
     pub(crate) listeners: Vec<ListenerPorts>,
 }
@@ -135,7 +138,8 @@ impl ExplainContext<'_> {
         {
             return Ok(explanation);
         }
-        // The port of a Gateway in a pod is not the one that callers use, so its listener is found by its routes.
+        // The port of a Gateway in a pod is not the one that callers use, so its listener is found
+        // by its routes.
         let of_gateways = self.listeners.iter().filter(|it| {
             it.settings
                 .listener
@@ -366,7 +370,8 @@ impl ExplainContext<'_> {
         })
     }
 
-    /// Returns the listener that is named, or else the one with the port of the URL, or else the first one with its scheme.
+    /// Returns the listener that is named, or else the one with the port of the URL, or else the
+    /// first one with its scheme.
     fn select_listener(
         &self,
         request: &ExplainRequest,
@@ -689,7 +694,8 @@ impl ExcludedEndpoint {
     }
 }
 
-/// Converts an admission decision to the verdict of an explanation. `None` stands for a request that has to wait for a provider.
+/// Converts an admission decision to the verdict of an explanation. `None` stands for a request
+/// that has to wait for a provider.
 pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
     let Some(decision) = decision else {
         return ExplainVerdict::AwaitsIdentity;

@@ -1,4 +1,5 @@
-//! Admin API handlers that list recent requests with problems. Equal failures are merged into one row with a count.
+//! Admin API handlers that list recent requests with problems. Equal failures are merged into one
+//! row with a count.
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use api::traffic::{ClusterFailures, EqualFailures, FailedRequest, RecentFailures};

@@ -1,5 +1,5 @@
-//! Entry points for fuzzing node enrolment, certificates, authentication results and admin requests from peers. They use a cluster with
-//! fixed keys, so that findings can be reproduced.
+//! Entry points for fuzzing node enrolment, certificates, authentication results and admin requests
+//! from peers. They use a cluster with fixed keys, so that findings can be reproduced.
 //!
 //! This module has no logic of its own. The keys are public and used for nothing else.
 
@@ -64,7 +64,8 @@ const P256: [u8; 36] = [
 
 const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// A fixture for fuzzing node enrolment: the CA and both sides of the exchange, for a cluster `shop` with one region `west`.
+/// A fixture for fuzzing node enrolment: the CA and both sides of the exchange, for a cluster
+/// `shop` with one region `west`.
 pub struct FuzzCluster {
     names: CertificateNames,
     wall: SystemTime,
@@ -136,12 +137,14 @@ impl FuzzCluster {
         })
     }
 
-    /// Returns two valid enrolment requests: one with a join token, and a renewal with a certificate.
+    /// Returns two valid enrolment requests: one with a join token, and a renewal with a
+    /// certificate.
     pub fn enrol_requests(&self) -> [EnrolRequest; 2] {
         [self.client.request().to_wire(2), self.renewal.clone()]
     }
 
-    /// Handles a node's request to join the cluster (enrolment), and returns the reply with its certificate or the refusal.
+    /// Handles a node's request to join the cluster (enrolment), and returns the reply with its
+    /// certificate or the refusal.
     pub fn admit(&self, request: &EnrolRequest) -> Result<EnrolReply, Refusal> {
         let request = CertificateRequest::from_wire(request)?;
         let grant = self
@@ -151,14 +154,16 @@ impl FuzzCluster {
         Ok(grant.to_wire("shop", vec!["192.0.2.1:7900".to_string()]))
     }
 
-    /// Parses an enrolment request and encodes it again, as for forwarding. `None` if it is invalid.
+    /// Parses an enrolment request and encodes it again, as for forwarding. `None` if it is
+    /// invalid.
     pub fn reencoded(request: &EnrolRequest) -> Option<EnrolRequest> {
         CertificateRequest::from_wire(request)
             .ok()
             .map(|parsed| parsed.to_wire(request.hops_left))
     }
 
-    /// Handles an enrolment reply as the joining node does, which has sent its request with a join token.
+    /// Handles an enrolment reply as the joining node does, which has sent its request with a join
+    /// token.
     pub fn accept(&self, reply: EnrolReply) -> Result<EnrolledCredentials, EnrolError> {
         self.client
             .accept(EnrolmentGrant::from_wire(reply, "west"), self.wall)
@@ -182,7 +187,8 @@ impl FuzzCluster {
         tls::verify_chain(chain, &self.root, &self.names, self.wall).map(|(identity, _)| identity)
     }
 
-    /// Returns the peer identity in a certificate, read once as issued by the cluster's CA and once as by an external CA.
+    /// Returns the peer identity in a certificate, read once as issued by the cluster's CA and once
+    /// as by an external CA.
     pub fn identities_of_certificate(
         &self,
         certificate: &[u8],
@@ -230,7 +236,8 @@ pub async fn send_verdict(
     tls::send_verdict(stream, &verified).await
 }
 
-/// Returns the status of the response to another node's admin API request; `None` if the response needs to wait for something.
+/// Returns the status of the response to another node's admin API request; `None` if the response
+/// needs to wait for something.
 pub fn peer_page_status(path: &str, query: &str, now: Instant) -> Option<u16> {
     let response = members::handle_peer_request(path, query, &EmptyBackend, now, "fuzzed");
     response

@@ -1,8 +1,11 @@
-//! Predicts the effect of a proposed configuration (the draft) by replaying the node's sample of recent requests.
+//! Predicts the effect of a proposed configuration (the draft) by replaying the node's sample of
+//! recent requests.
 //!
-//! Each request goes twice through `admit`, the function that real requests and `explain` also use: once with the served configuration, and
-//! once with the draft. [`replay`] does that, and [`comparison`] reports what differs and what cannot be predicted. [`checks`] adds the
-//! results of validating the parameters and the body's structure. No endpoint, limit or external service is consulted.
+//! Each request goes twice through `admit`, the function that real requests and `explain` also use:
+//! once with the served configuration, and once with the draft. [`replay`] does that, and
+//! [`comparison`] reports what differs and what cannot be predicted. [`checks`] adds the results of
+//! validating the parameters and the body's structure. No endpoint, limit or external service is
+//! consulted.
 
 mod checks;
 mod comparison;
@@ -19,8 +22,9 @@ use draft::PreparedDraft;
 use replay::Replayer;
 use std::sync::Arc;
 
-/// Reports how a draft configuration would treat recent requests. Blocks. Changes nothing on the node: no counter, limit, pool, metric
-/// series, log line or connection. `Err` says why the draft cannot be prepared.
+/// Reports how a draft configuration would treat recent requests. Blocks. Changes nothing on the
+/// node: no counter, limit, pool, metric series, log line or connection. `Err` says why the draft
+/// cannot be prepared.
 pub(crate) fn judge(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
     judge_whole(
         node,
@@ -30,7 +34,8 @@ pub(crate) fn judge(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactRepo
     )
 }
 
-/// Like [`judge`], for a draft configuration that already includes the parts from Kubernetes objects.
+/// Like [`judge`], for a draft configuration that already includes the parts from Kubernetes
+/// objects.
 pub(super) fn judge_whole(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
     let served = node.snapshot.load_full();
     let mut report = replay_sample(

@@ -1,7 +1,9 @@
-//! Admin API handlers for limits: all limits with their counters, and the usage of one key on this node and in the whole cluster.
+//! Admin API handlers for limits: all limits with their counters, and the usage of one key on this
+//! node and in the whole cluster.
 //!
-//! The member that coordinates a key (its owner) knows how much the cluster has admitted for that key. If the owner is another node, the
-//! handler queries it. If the owner does not reply, the response says so and covers this node only.
+//! The member that coordinates a key (its owner) knows how much the cluster has admitted for that
+//! key. If the owner is another node, the handler queries it. If the owner does not reply, the
+//! response says so and covers this node only.
 
 mod worst_case;
 
@@ -30,10 +32,12 @@ use serde_json::json;
 use std::{net::IpAddr, sync::Arc, time::Instant};
 use worst_case::ClusterSize;
 
-/// A rate limit key that was reset on this node, and has yet to be reset on the other members or in Redis.
+/// A rate limit key that was reset on this node, and has yet to be reset on the other members or in
+/// Redis.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct PendingKeyReset {
-    /// The limit key that was reset and the start of its window, if the limit is counted together with the other cluster members.
+    /// The limit key that was reset and the start of its window, if the limit is counted together
+    /// with the other cluster members.
     shared: Option<(LimitKey, WindowStart)>,
     /// The limit's name and the key's hash, if the limit is counted in the store of `[redis]`.
     stored: Option<(String, KeyHash)>,
@@ -96,7 +100,8 @@ impl AdminRequest<'_> {
         ))
     }
 
-    /// The query is `?top=COUNT`. Lists the keys that this node refused most often in the last minutes.
+    /// The query is `?top=COUNT`. Lists the keys that this node refused most often in the last
+    /// minutes.
     pub(super) fn refused(self, limit: &str) -> AdminResult<List<RefusedLimitKey>> {
         let count = self.query.top(CALLERS_MAX)?;
         let items =
@@ -130,7 +135,8 @@ impl AdminRequest<'_> {
         }
     }
 
-    /// Reports the usage of one key of a limit. The query is `?limit=NAME&key=VALUE`, with one `key` for each part of the limit's key.
+    /// Reports the usage of one key of a limit. The query is `?limit=NAME&key=VALUE`, with one
+    /// `key` for each part of the limit's key.
     pub(super) fn usage(self) -> AdminResult<LimitKeyStatus> {
         let (limit, key) = self.query.usage()?;
         match usage(self.node()?, &limit, &key, self.now) {
@@ -206,8 +212,8 @@ fn refused(node: &Node, limit: &str, count: usize, now: Instant) -> Option<Vec<R
 }
 
 impl PendingKeyReset {
-    /// Resets the rate limit key on the other nodes and in Redis. The result names the nodes that did not confirm; they apply the reset
-    /// once they are reachable again.
+    /// Resets the rate limit key on the other nodes and in Redis. The result names the nodes that
+    /// did not confirm; they apply the reset once they are reachable again.
     pub(super) async fn notify_others(self, node: &Arc<Node>) -> LimitKeyReset {
         let unheard = match (self.shared, &node.cluster_node) {
             (Some((subject, opening)), Some(part)) => part.reset_key(subject, opening).await,
@@ -265,7 +271,8 @@ pub(super) fn reset(
     })
 }
 
-/// Returns the values of a rate limit key for the audit log. Headers and cookies are redacted, because they may be secrets.
+/// Returns the values of a rate limit key for the audit log. Headers and cookies are redacted,
+/// because they may be secrets.
 fn redacted_key(parts: &[KeyPart], values: &[String]) -> Vec<String> {
     let secret = |part: &KeyPart| matches!(part, KeyPart::Header(_) | KeyPart::Cookie(_));
     parts
@@ -326,7 +333,8 @@ fn limit_report(live: &LiveLimit, size: ClusterSize) -> LimitReport {
     }
 }
 
-/// Returns this node's status of one key of a limit, and what is needed to ask the member that owns the key.
+/// Returns this node's status of one key of a limit, and what is needed to ask the member that owns
+/// the key.
 fn usage(
     node: &Node,
     limit: &str,
@@ -435,8 +443,8 @@ fn for_envoy<'a>(snapshot: &'a Snapshot, live: &LiveLimit) -> Option<&'a EnvoyLi
         .find(|it| it.live.limit.name == live.limit.name)
 }
 
-/// Returns the values of an Envoy rate limit descriptor as usage reports and `shoal limits top` show them. `None` unless the limit is for
-/// Envoy.
+/// Returns the values of an Envoy rate limit descriptor as usage reports and `shoal limits top`
+/// show them. `None` unless the limit is for Envoy.
 fn displayed_descriptor(
     snapshot: &Snapshot,
     live: &LiveLimit,
@@ -462,7 +470,8 @@ fn descriptor_key(limit: &EnvoyLimit, values: &[String]) -> Result<KeyHash, Stri
     }
 }
 
-/// Returns the hash that identifies a rate limit key. `values` has one value for each part of the key, such as a client IP.
+/// Returns the hash that identifies a rate limit key. `values` has one value for each part of the
+/// key, such as a client IP.
 fn key(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Result<KeyHash, String> {
     if let Some(limit) = for_envoy(snapshot, live) {
         return descriptor_key(limit, values);

@@ -15,7 +15,8 @@ use config::{Destination, Route};
 use http::header;
 use serde::Serialize;
 
-/// A slice of a filtered list: its items with their ids, sorted by id, and the number of matches on all pages.
+/// A slice of a filtered list: its items with their ids, sorted by id, and the number of matches on
+/// all pages.
 #[derive(Default)]
 pub struct ListPart<T> {
     pub items: Vec<(String, T)>,
@@ -40,8 +41,8 @@ impl AdminRequest<'_> {
         Ok(self.counted_page(part, &page, &filter))
     }
 
-    /// Replies with one page of a searchable list, and the number of all matches. `part` has one more item than the page if there is a next
-    /// one.
+    /// Replies with one page of a searchable list, and the number of all matches. `part` has one
+    /// more item than the page if there is a next one.
     pub(super) fn counted_page<T: Serialize>(
         &self,
         part: ListPart<T>,

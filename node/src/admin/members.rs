@@ -1,7 +1,8 @@
-//! Admin API handlers for the cluster: its members, which member sees which, and access to every member's admin API through any node.
+//! Admin API handlers for the cluster: its members, which member sees which, and access to every
+//! member's admin API through any node.
 //!
-//! Other members request admin API paths of this node through [`handle_peer_request`]: they have authenticated with their certificate and
-//! may only read.
+//! Other members request admin API paths of this node through [`handle_peer_request`]: they have
+//! authenticated with their certificate and may only read.
 
 use super::{
     AdminBackend, AdminBody, AdminError, AdminRequest, AdminResult, Reply, pages::fields_of,
@@ -23,7 +24,8 @@ use http::{Request, Response, StatusCode};
 use serde_json::Value;
 use std::time::Instant;
 
-/// Handles an admin API request from another cluster member, which has the read permissions of the `viewer` role.
+/// Handles an admin API request from another cluster member, which has the read permissions of the
+/// `viewer` role.
 pub(crate) fn handle_peer_request(
     path: &str,
     query: &str,

@@ -1,4 +1,5 @@
-//! Admin API handlers for traffic mirroring: the outcomes of mirrored requests, and where their responses differ from the original ones.
+//! Admin API handlers for traffic mirroring: the outcomes of mirrored requests, and where their
+//! responses differ from the original ones.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, query, reply::read_pages};
 use crate::node::Node;
@@ -39,8 +40,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Returns the reports of one route's traffic mirrors, or of all mirrors. The differences between mirrored and original responses are
-/// included only if `route` is given.
+/// Returns the reports of one route's traffic mirrors, or of all mirrors. The differences between
+/// mirrored and original responses are included only if `route` is given.
 fn reports(node: &Node, route: Option<&str>) -> Vec<MirrorReport> {
     let snapshot = node.snapshot.load();
     let now = node.world.now();

@@ -1,4 +1,5 @@
-//! Updates the metrics whose values are counted elsewhere, and removes the series of objects that are no longer configured.
+//! Updates the metrics whose values are counted elsewhere, and removes the series of objects that
+//! are no longer configured.
 
 use crate::node::Node;
 use actors::{
@@ -275,8 +276,8 @@ fn update_actor_metrics(node: &Node) {
     }
 }
 
-/// Removes the metric series of routes, services, limits, listeners, providers, queues and certificates that the served configuration no
-/// longer has.
+/// Removes the metric series of routes, services, limits, listeners, providers, queues and
+/// certificates that the served configuration no longer has.
 pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
     let snapshot = node.snapshot.load_full();
     let gateway = &snapshot.gateway;
@@ -370,7 +371,8 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
         });
 }
 
-/// Returns the metric label value that says where a limit is counted: in Redis, across the cluster, or on this node alone.
+/// Returns the metric label value that says where a limit is counted: in Redis, across the cluster,
+/// or on this node alone.
 fn basis(limit: &Limit) -> &'static str {
     match (limit.backend, limit.scope) {
         (LimitBackend::Redis, _) => "redis",

@@ -1,4 +1,5 @@
-//! Reports what applying Kubernetes objects would change, and how that would affect this node's recent requests.
+//! Reports what applying Kubernetes objects would change, and how that would affect this node's
+//! recent requests.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, documents::read_object, impact};
 use crate::node::Node;

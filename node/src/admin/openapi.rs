@@ -1,5 +1,5 @@
-//! The OpenAPI 3.0.3 document of the admin API. Paths, methods and roles come from `path_table`; schemas are derived from the types in `api`, and parameters
-//! are described here.
+//! The OpenAPI 3.0.3 document of the admin API. Paths, methods and roles come from `path_table`;
+//! schemas are derived from the types in `api`, and parameters are described here.
 
 use super::path_table::BodyKind;
 use super::{
@@ -24,7 +24,8 @@ impl AdminRequest<'_> {
 pub fn document() -> Value {
     let documented =
         pages().filter(|page| ![PathScope::Internal, PathScope::Browser].contains(&page.scope));
-    // The defaults are there to read the replies of earlier releases. Generators of clients refuse some of them.
+    // The defaults are there to read the replies of earlier releases. Generators of clients refuse
+    // some of them.
     let settings =
         SchemaSettings::openapi3().with_transform(RecursiveTransform(|schema: &mut Schema| {
             _ = schema.remove("default")

@@ -1,6 +1,7 @@
 //! Limits how fast one operator may make changes.
 //!
-//! All nodes store a record of each change. Without a limit, a stolen token or a broken script could fill the disks of the whole cluster.
+//! All nodes store a record of each change. Without a limit, a stolen token or a broken script
+//! could fill the disks of the whole cluster.
 
 use std::{
     collections::BTreeMap,
@@ -8,17 +9,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The number of admin API changes that an operator may make in a burst. After that, one per [`INTERVAL`] is allowed.
+/// The number of admin API changes that an operator may make in a burst. After that, one per
+/// [`INTERVAL`] is allowed.
 const BURST: u32 = 1_000;
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// The rate limiter for changes through the admin API. For each operator, it holds the time until which earlier changes count against the
-/// limit. Operators without recent changes are removed.
+/// The rate limiter for changes through the admin API. For each operator, it holds the time until
+/// which earlier changes count against the limit. Operators without recent changes are removed.
 #[derive(Debug, Default)]
 pub(super) struct OperatorThrottle(BTreeMap<Arc<str>, Instant>);
 
 impl OperatorThrottle {
-    /// Counts one admin API change against the operator's rate limit, or returns how long to wait if the limit is reached.
+    /// Counts one admin API change against the operator's rate limit, or returns how long to wait
+    /// if the limit is reached.
     pub(super) fn take(&mut self, who: &Arc<str>, now: Instant) -> Option<Duration> {
         self.0.retain(|_, until| *until > now);
         let until = self.0.get(who).copied().unwrap_or(now) + INTERVAL;

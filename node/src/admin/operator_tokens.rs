@@ -1,7 +1,8 @@
-//! Authenticates operators by a token from an authentication provider, as configured in `[[admin.operators]]`.
+//! Authenticates operators by a token from an authentication provider, as configured in
+//! `[[admin.operators]]`.
 //!
-//! The same provider may also authenticate callers of routes. Such a caller is an operator only if its token has the claims that an entry
-//! requires.
+//! The same provider may also authenticate callers of routes. Such a caller is an operator only if
+//! its token has the claims that an entry requires.
 
 use super::{AccessPolicy, AdminBackend, AdminError, access::bearer_token, roles::Operator};
 use crate::node::Node;
@@ -18,8 +19,9 @@ const READABLE: [&str; 5] = ["preferred_username", "upn", "email", "unique_name"
 const READABLE_MAX: usize = 100;
 
 impl AccessPolicy {
-    /// Verifies a token with the authentication providers of `[[admin.operators]]`, and returns its operator with the roles of all entries
-    /// that match the token. If no entry matches, the operator has no roles.
+    /// Verifies a token with the authentication providers of `[[admin.operators]]`, and returns its
+    /// operator with the roles of all entries that match the token. If no entry matches, the
+    /// operator has no roles.
     pub(super) fn token_operator(
         &self,
         token: &[u8],
@@ -66,8 +68,9 @@ fn fits(rule: &OperatorRule, identity: &Identity) -> bool {
         .all(|(name, values)| identity.claims.meets(name, values))
 }
 
-/// Returns an operator's name for the audit log: the readable name, which may change or be given to somebody else, and the id, which may
-/// not. It has a space, so it is never the name of another kind of token.
+/// Returns an operator's name for the audit log: the readable name, which may change or be given to
+/// somebody else, and the id, which may not. It has a space, so it is never the name of another
+/// kind of token.
 fn audit_name(provider: &ProviderName, identity: &Identity) -> Arc<str> {
     let id = identity.credential.id();
     let readable = READABLE
@@ -87,8 +90,8 @@ fn audit_name(provider: &ProviderName, identity: &Identity) -> Arc<str> {
     }
 }
 
-/// Waits for the token issuer's signing keys if an admin request's bearer token may need keys that the node lacks. After this, the token
-/// can be verified without I/O.
+/// Waits for the token issuer's signing keys if an admin request's bearer token may need keys that
+/// the node lacks. After this, the token can be verified without I/O.
 pub(super) async fn fetch_keys(access: &AccessPolicy, headers: &HeaderMap, node: &Node) {
     let Some(token) = bearer_token(headers) else {
         return;

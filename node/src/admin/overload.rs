@@ -1,4 +1,5 @@
-//! Describes for operators whether a service is or was overloaded, and how overload protection has reacted.
+//! Describes for operators whether a service is or was overloaded, and how overload protection has
+//! reacted.
 
 use super::watch::rounded;
 use actors::overload::LoadStatus;
@@ -70,8 +71,8 @@ pub(super) fn overload_report(live: &LiveService, now: Instant) -> OverloadRepor
     }
 }
 
-/// Returns the text of the event for the start of a service's overload. It omits which requests are being refused at that moment, because
-/// that says little about the rest of the overload.
+/// Returns the text of the event for the start of a service's overload. It omits which requests are
+/// being refused at that moment, because that says little about the rest of the overload.
 pub(super) fn beginning(
     service: &str,
     mode: Option<LimitMode>,

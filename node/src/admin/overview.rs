@@ -1,6 +1,8 @@
-//! The admin API's overview of a node's current activity: its busiest routes and limits, and the services that have problems.
+//! The admin API's overview of a node's current activity: its busiest routes and limits, and the
+//! services that have problems.
 //!
-//! The overview is polled every few seconds, so its size is limited regardless of the size of the configuration.
+//! The overview is polled every few seconds, so its size is limited regardless of the size of the
+//! configuration.
 
 mod recent_counts;
 
@@ -29,14 +31,15 @@ const ROWS_MAX: usize = 50;
 /// The most routes with errors that are listed ahead of busier routes.
 const ERRING_MAX: usize = 10;
 
-/// The number of HTTP status classes. A route's counters are its responses by class, its duration buckets, and its refused and
-/// failed requests.
+/// The number of HTTP status classes. A route's counters are its responses by class, its duration
+/// buckets, and its refused and failed requests.
 const CLASSES: usize = 5;
 const REFUSED: usize = CLASSES + REQUEST_BOUNDS.len() + 1;
 const FAILED: usize = REFUSED + 1;
 const ROUTE_NUMBERS: usize = FAILED + 1;
 
-/// Earlier counter totals of routes and limits, from which the overview computes rates. Empty until it is first requested.
+/// Earlier counter totals of routes and limits, from which the overview computes rates. Empty until
+/// it is first requested.
 #[derive(Default)]
 pub(crate) struct Overview {
     routes: Mutex<CountWindow<ROUTE_NUMBERS>>,
@@ -100,7 +103,8 @@ impl Overview {
         }
     }
 
-    /// Lists the limits for the overview: those that refuse first, then the busiest, then all others.
+    /// Lists the limits for the overview: those that refuse first, then the busiest, then all
+    /// others.
     fn limits(&self, snapshot: &Snapshot, now: Instant) -> OverviewLimits {
         let mut window = lock(&self.limits);
         let all = snapshot.limits_by_name();

@@ -1,4 +1,5 @@
-//! Admin API handlers for the configuration and the metrics, and what all handlers need to read bodies and write responses.
+//! Admin API handlers for the configuration and the metrics, and what all handlers need to read
+//! bodies and write responses.
 
 use super::{
     AdminBody, AdminError, AdminRequest, AdminResult, BODY_MAX, EntityTag, Reply,
@@ -54,7 +55,8 @@ impl AdminRequest<'_> {
         Ok(Reply::json(&explanation))
     }
 
-    /// Deserializes the JSON request body into the type that the admin API's table of paths declares for the operation.
+    /// Deserializes the JSON request body into the type that the admin API's table of paths
+    /// declares for the operation.
     pub(super) fn body<T: DeserializeOwned>(&self) -> Result<T, AdminError> {
         let json = self.json()?;
         // serde would take the items of a list for the fields.
@@ -91,8 +93,8 @@ impl AdminRequest<'_> {
         })
     }
 
-    /// Whether the request has exactly this `Content-Type`. A web page of another site can send some media types without a CORS preflight,
-    /// so each page names the one that it takes.
+    /// Whether the request has exactly this `Content-Type`. A web page of another site can send
+    /// some media types without a CORS preflight, so each page names the one that it takes.
     pub(super) fn has_media_type(&self, media_type: &str) -> bool {
         let mut types = self.head.headers.get_all(header::CONTENT_TYPE).iter();
         let (Some(value), None) = (types.next(), types.next()) else {
@@ -129,8 +131,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Deserializes a JSON request body, with `expected` as the error message because it says more than serde's. A body that is not an object
-/// is read as an empty one.
+/// Deserializes a JSON request body, with `expected` as the error message because it says more than
+/// serde's. A body that is not an object is read as an empty one.
 pub(super) fn fields_of<T: DeserializeOwned>(body: Value, expected: &str) -> Result<T, AdminError> {
     let body = if body.is_object() {
         body
@@ -157,7 +159,8 @@ async fn reload(node: &Node, allow_empty: bool) -> ReloadResult {
         .map_err(|_| "the node is leaving".to_string())?
 }
 
-/// Serializes a response body. The fields of objects are sorted, so that equal content has the same bytes and the same `ETag`.
+/// Serializes a response body. The fields of objects are sorted, so that equal content has the same
+/// bytes and the same `ETag`.
 pub(super) fn json_body(content: &impl Serialize) -> Bytes {
     let mut body = serde_json::to_value(content)
         .expect("a reply has only texts as keys")

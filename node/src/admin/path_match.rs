@@ -1,6 +1,7 @@
 //! Matches a request's path against the path templates of the admin API.
 //!
-//! The path is split into segments before they are decoded, because ids of routes and actors may contain a slash, which is sent as `%2F`.
+//! The path is split into segments before they are decoded, because ids of routes and actors may
+//! contain a slash, which is sent as `%2F`.
 
 use super::{
     error::AdminError,
@@ -15,8 +16,8 @@ pub(super) struct AdminTarget {
 }
 
 impl AdminTarget {
-    /// Finds the admin API page for a path. If several pages match, the one with the fewest parameters wins: `/v1/members/join` is not a
-    /// member's name.
+    /// Finds the admin API page for a path. If several pages match, the one with the fewest
+    /// parameters wins: `/v1/members/join` is not a member's name.
     pub(super) fn of(path: &str) -> Result<Self, AdminError> {
         let templates = pages().flat_map(|page| {
             [Some(page.path), page.alias]
@@ -39,10 +40,12 @@ impl AdminTarget {
     }
 }
 
-/// The parts of a request's path that match the parameters of a path template, still percent-encoded.
+/// The parts of a request's path that match the parameters of a path template, still
+/// percent-encoded.
 struct PathMatch<'a> {
     segments: Vec<&'a str>,
-    /// The rest of the request's path, which the template's `{*name}` matches. It is not percent-decoded, because it is a path itself.
+    /// The rest of the request's path, which the template's `{*name}` matches. It is not
+    /// percent-decoded, because it is a path itself.
     rest: Option<&'a str>,
 }
 

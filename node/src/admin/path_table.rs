@@ -1,7 +1,8 @@
-//! The table of admin API paths, called pages. Routing, permission checks, the `Allow` header and the OpenAPI document are derived from it.
+//! The table of admin API paths, called pages. Routing, permission checks, the `Allow` header and
+//! the OpenAPI document are derived from it.
 //!
-//! A new page needs one entry in a file in `path_table/`, and one method of [`AdminRequest`] for each operation. The type that this method
-//! returns is the schema of the reply.
+//! A new page needs one entry in a file in `path_table/`, and one method of [`AdminRequest`] for
+//! each operation. The type that this method returns is the schema of the reply.
 
 mod actors;
 mod auth;
@@ -30,7 +31,8 @@ use std::sync::LazyLock;
 
 /// One path of the admin API with its operations.
 pub(super) struct AdminPath {
-    /// The path template. `{name}` stands for one segment, and `{*name}` at the end for the rest of the path, which may be empty.
+    /// The path template. `{name}` stands for one segment, and `{*name}` at the end for the rest of
+    /// the path, which may be empty.
     pub(super) path: &'static str,
     /// An older path of the page, which still works.
     pub(super) alias: Option<&'static str>,
@@ -45,13 +47,15 @@ pub(super) struct AdminPath {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum PathScope {
-    /// A health check. It is answered without a token and under any host name, because load balancers have neither.
+    /// A health check. It is answered without a token and under any host name, because load
+    /// balancers have neither.
     Health,
     /// The console's files and its sign-in, which need no token.
     Browser,
     /// An admin API path that reports on this node alone. Other members may request it.
     Node,
-    /// An admin API path that reports on this node alone, and is meant only for other cluster members. The OpenAPI document leaves it out.
+    /// An admin API path that reports on this node alone, and is meant only for other cluster
+    /// members. The OpenAPI document leaves it out.
     Internal,
     /// An admin API path whose handler queries other members, so they may not request it in turn.
     Cluster,
@@ -62,7 +66,8 @@ pub(super) enum PathScope {
 pub(super) enum PathChanges {
     Nothing,
     Node,
-    /// The request changes replicated records, such as clients and API keys. Such changes wait for the disk, one after the other.
+    /// The request changes replicated records, such as clients and API keys. Such changes wait for
+    /// the disk, one after the other.
     Records,
     /// The request changes configuration documents. Such changes are tried before they are stored.
     Documents,
@@ -95,7 +100,8 @@ pub(super) struct AdminOperation {
     pub(super) media_type: &'static str,
 }
 
-/// The handler of an admin API operation. It gets the request and the values of the path's parameters, in their order.
+/// The handler of an admin API operation. It gets the request and the values of the path's
+/// parameters, in their order.
 type AdminHandler<T> = for<'a> fn(AdminRequest<'a>, &[String]) -> AdminResult<T>;
 
 pub(super) type UntypedHandler =
@@ -229,7 +235,8 @@ const WAIT: &[&str] = &["wait", "timeout"];
 const ONCE: &[&str] = &["wait", "timeout", "idempotency-key"];
 const GUARDED: &[&str] = &["wait", "timeout", "if-match"];
 
-/// The role list that admits an operator with any admin role, because every other role includes one of these two.
+/// The role list that admits an operator with any admin role, because every other role includes one
+/// of these two.
 const SOME: &[AdminRole] = &[AdminRole::Metrics, AdminRole::ClientAdmin];
 
 const NODE: AdminPath = AdminPath {
@@ -249,7 +256,8 @@ const CLUSTER: AdminPath = AdminPath {
     scope: PathScope::Cluster,
     ..NODE
 };
-/// The defaults for admin API paths that change configuration documents. Their handlers confine a `config-admin` to its own documents.
+/// The defaults for admin API paths that change configuration documents. Their handlers confine a
+/// `config-admin` to its own documents.
 const OF_DOCUMENTS: AdminPath = AdminPath {
     write_roles: &[AdminRole::Operator, AdminRole::ConfigAdmin],
     ..CLUSTER
@@ -270,7 +278,8 @@ const TOKENS: AdminPath = AdminPath {
     ..ADMINS
 };
 
-/// Leaks the operations of an admin API path to make them static. The table of paths is built once, and lasts as long as the process.
+/// Leaks the operations of an admin API path to make them static. The table of paths is built once,
+/// and lasts as long as the process.
 fn operations<const COUNT: usize>(all: [AdminOperation; COUNT]) -> &'static [AdminOperation] {
     Box::leak(Box::new(all))
 }

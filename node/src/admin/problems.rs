@@ -1,6 +1,8 @@
-//! Asks all parts of the node for their health problems, and shows the list: in the admin API, as events and as a metric.
+//! Asks all parts of the node for their health problems, and shows the list: in the admin API, as
+//! events and as a metric.
 //!
-//! Each part raises its problems in its `report_problems`, and `merge.rs` combines the lists of all members.
+//! Each part raises its problems in its `report_problems`, and `merge.rs` combines the lists of all
+//! members.
 
 mod backups;
 mod certificates;
@@ -34,12 +36,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The interval between checks for problems. Admin requests and scrapes run their own check, so this only decides how soon there is an
-/// event.
+/// The interval between checks for problems. Admin requests and scrapes run their own check, so
+/// this only decides how soon there is an event.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The fill ratio at which the store of replicated records, such as API keys, counts as nearly full. The alert `ShoalRecordsNearlyFull`
-/// uses the same.
+/// The fill ratio at which the store of replicated records, such as API keys, counts as nearly
+/// full. The alert `ShoalRecordsNearlyFull` uses the same.
 const RECORDS_FILL_MAX: f64 = 0.8;
 
 impl AdminRequest<'_> {
@@ -128,7 +130,8 @@ pub(super) fn update_metrics(node: &Node) {
     }
 }
 
-/// Updates and returns the node's current problems, and the numbers for the sum over the cluster. Blocks.
+/// Updates and returns the node's current problems, and the numbers for the sum over the cluster.
+/// Blocks.
 fn look(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOutcomes>) {
     // One look after the other, so that an older one does not undo a newer one.
     let mut last = lock(&node.telemetry.problems.last_check);
@@ -257,7 +260,8 @@ fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundPr
         );
     }
 
-    // Listing the actors takes long with many services, and none is down unless one has been restarted.
+    // Listing the actors takes long with many services, and none is down unless one has been
+    // restarted.
     let tree = node.supervision.tree();
     if tree.restarts().into_iter().any(|(.., count)| count > 0) {
         for status in tree

@@ -28,10 +28,12 @@ pub(super) struct PageRequest {
     pub(super) after: Option<String>,
 }
 
-/// Which cluster members a change must have been replicated to before the admin API responds, and how long it waits for that.
+/// Which cluster members a change must have been replicated to before the admin API responds, and
+/// how long it waits for that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ReplicationWait {
-    /// Whether the admin API waits only for the members of this node's region, instead of the whole cluster.
+    /// Whether the admin API waits only for the members of this node's region, instead of the whole
+    /// cluster.
     pub(super) region: bool,
     pub(super) within: Duration,
 }
@@ -97,7 +99,8 @@ impl<'a> AdminQuery<'a> {
         Self(uri.query().unwrap_or(""))
     }
 
-    /// Fails if the query has any parameter. Otherwise a misspelt one, such as a misspelt `limit`, would be silently ignored.
+    /// Fails if the query has any parameter. Otherwise a misspelt one, such as a misspelt `limit`,
+    /// would be silently ignored.
     pub(super) fn expect_empty(self) -> Result<(), AdminError> {
         match self.pairs().next() {
             None => Ok(()),
@@ -117,7 +120,8 @@ impl<'a> AdminQuery<'a> {
         Ok(page.read())
     }
 
-    /// Parses the paging and filter parameters of a list. `known` says which of `search` and `service` it takes.
+    /// Parses the paging and filter parameters of a list. `known` says which of `search` and
+    /// `service` it takes.
     pub(super) fn list(self, known: &[&str]) -> Result<(PageRequest, ListFilter), AdminError> {
         let (mut page, mut filter) = (PageParameters::default(), ListFilter::default());
         for (name, value) in self.pairs() {
@@ -301,7 +305,8 @@ impl<'a> AdminQuery<'a> {
         parameters(self.pairs())
     }
 
-    /// Parses the query for a list of API keys: the paging parameters, and the filters `client` and `source`.
+    /// Parses the query for a list of API keys: the paging parameters, and the filters `client` and
+    /// `source`.
     pub(super) fn keys(self) -> Result<(PageRequest, KeyFilter), AdminError> {
         let (mut page, mut filter) = (PageParameters::default(), KeyFilter::default());
         for (name, value) in self.pairs() {
@@ -372,7 +377,8 @@ struct PageParameters {
 }
 
 impl PageParameters {
-    /// Stores the value of a query parameter if it is `limit` or `cursor`, and returns whether it is. Fails for an invalid or repeated one.
+    /// Stores the value of a query parameter if it is `limit` or `cursor`, and returns whether it
+    /// is. Fails for an invalid or repeated one.
     fn accept(&mut self, name: &str, value: &str) -> Result<bool, AdminError> {
         let twice = match name {
             "limit" => match value.parse() {

@@ -1,4 +1,5 @@
-//! Admin API handlers and metrics for message queues: the backlog of each node, and the messages left on nodes that are down or have left.
+//! Admin API handlers and metrics for message queues: the backlog of each node, and the messages
+//! left on nodes that are down or have left.
 
 mod commands;
 
@@ -139,7 +140,8 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
     reports
 }
 
-/// Returns the message queues of cluster members that are not alive, with the backlog that each member last reported.
+/// Returns the message queues of cluster members that are not alive, with the backlog that each
+/// member last reported.
 pub(super) fn stranded(node: &Node) -> Vec<QueueReport> {
     let is_away = |name: &str| {
         node.cluster_node
@@ -220,7 +222,8 @@ pub(super) fn update_metrics(node: &Node) {
 
 /// The reports of all members, by queue and then by node.
 fn merge(answers: Vec<MemberAnswer>) -> ClusterQueues {
-    // The first answer is that of this node. Every member knows what is stranded, so the others would only repeat it.
+    // The first answer is that of this node. Every member knows what is stranded, so the others
+    // would only repeat it.
     let own_name = answers.first().map(|answer| answer.member.clone());
     let (pages, silent) = read_pages::<NodeQueues>(answers);
 

@@ -1,5 +1,5 @@
-//! The return type of admin API handlers: an immediate or asynchronous reply, whose body has the type that the OpenAPI document declares
-//! for the operation.
+//! The return type of admin API handlers: an immediate or asynchronous reply, whose body has the
+//! type that the OpenAPI document declares for the operation.
 
 use super::{
     AdminError, NodeBackend, pages::json_response_of, query::PageRequest, server::serve_peer_page,
@@ -24,16 +24,19 @@ pub(super) struct Reply<T> {
     content: PhantomData<fn() -> T>,
 }
 
-/// An admin API reply without its body's Rust type: an immediate response, and optionally async work that replaces it.
+/// An admin API reply without its body's Rust type: an immediate response, and optionally async
+/// work that replaces it.
 pub(crate) struct AdminResponse {
-    /// The admin handler's immediate response. If asynchronous work (`rest`) replaces it, only the audit log reads this.
+    /// The admin handler's immediate response. If asynchronous work (`rest`) replaces it, only the
+    /// audit log reads this.
     pub(super) first: Response<Bytes>,
     pub(super) rest: Option<Box<Rest>>,
 }
 
 type Rest = dyn FnOnce(Waiting) -> BoxFuture<'static, Result<AdminResponse, AdminError>> + Send;
 
-/// The context for the asynchronous part of an admin handler: the node's backend and the request id.
+/// The context for the asynchronous part of an admin handler: the node's backend and the request
+/// id.
 #[derive(Clone)]
 pub(super) struct Waiting {
     pub(super) backend: Arc<NodeBackend>,
@@ -47,8 +50,8 @@ impl<T: Serialize> Reply<T> {
 }
 
 impl<T: Serialize> Reply<Page<T>> {
-    /// Replies with one page of a list. `last` is the id of the last item if there is a next page, and `path` the path of the list with its
-    /// query.
+    /// Replies with one page of a list. `last` is the id of the last item if there is a next page,
+    /// and `path` the path of the list with its query.
     pub(super) fn page(items: Vec<T>, last: Option<&str>, path: &str) -> Self {
         let (page, link) = page_and_link(items, last, path);
         link.into_iter().fold(Self::json(&page), |reply, link| {
@@ -82,7 +85,8 @@ pub(super) fn page_and_link<T>(
 }
 
 impl<T> Reply<T> {
-    /// Wraps a finished response whose body is not the JSON of `T`: text, a 304, or another member's response.
+    /// Wraps a finished response whose body is not the JSON of `T`: text, a 304, or another
+    /// member's response.
     pub(super) fn prepared(first: Response<Bytes>) -> Self {
         Self {
             response: AdminResponse { first, rest: None },
@@ -90,8 +94,9 @@ impl<T> Reply<T> {
         }
     }
 
-    /// Creates a reply that `rest` computes asynchronously. Use it in a handler that waits for an actor, the disk or other members. The
-    /// handler may block before this call, but `rest` must not block.
+    /// Creates a reply that `rest` computes asynchronously. Use it in a handler that waits for an
+    /// actor, the disk or other members. The handler may block before this call, but `rest` must
+    /// not block.
     pub(super) fn after<F>(rest: impl FnOnce(Waiting) -> F + Send + 'static) -> Self
     where
         F: Future<Output = AdminResult<T>> + Send + 'static,
@@ -99,8 +104,8 @@ impl<T> Reply<T> {
         Self::prepared(Response::default()).then(rest)
     }
 
-    /// Adds asynchronous work to the reply for a change that is already made. The audit log gets this reply, and the caller gets the one
-    /// that `rest` computes, as with `after`.
+    /// Adds asynchronous work to the reply for a change that is already made. The audit log gets
+    /// this reply, and the caller gets the one that `rest` computes, as with `after`.
     pub(super) fn then<F>(mut self, rest: impl FnOnce(Waiting) -> F + Send + 'static) -> Self
     where
         F: Future<Output = AdminResult<T>> + Send + 'static,
@@ -111,7 +116,8 @@ impl<T> Reply<T> {
         self
     }
 
-    /// Requests an admin API path from every cluster member, and merges the responses into one reply.
+    /// Requests an admin API path from every cluster member, and merges the responses into one
+    /// reply.
     pub(super) fn of_all_members(
         path: impl Into<String>,
         query: String,
@@ -182,7 +188,8 @@ impl Waiting {
         &self.backend.node
     }
 
-    /// Requests an admin API path from this node and then from all other members. Members that are gone get an error entry.
+    /// Requests an admin API path from this node and then from all other members. Members that are
+    /// gone get an error entry.
     pub(super) async fn ask_all_members(&self, path: &str, query: &str) -> Vec<MemberAnswer> {
         let node = self.node();
         let asked = node.world.wall_time();
@@ -202,7 +209,8 @@ impl Waiting {
     }
 }
 
-/// Deserializes the members' responses. Returns them with the members' names, and the members without a valid response.
+/// Deserializes the members' responses. Returns them with the members' names, and the members
+/// without a valid response.
 pub(super) fn read_pages<P: DeserializeOwned>(
     answers: Vec<MemberAnswer>,
 ) -> (Vec<(Arc<str>, P)>, Vec<SilentMember>) {

@@ -7,7 +7,8 @@ use data_plane::{
     cache::outcome::{CacheResult, NotStored},
 };
 
-/// Describes a request as pairs of a topic and a sentence. A topic is empty if the sentence continues the one before.
+/// Describes a request as pairs of a topic and a sentence. A topic is empty if the sentence
+/// continues the one before.
 pub(crate) fn lines(record: &RecentRequest) -> Vec<(&'static str, String)> {
     let mut lines = vec![(
         "when",
@@ -97,7 +98,8 @@ pub(crate) fn milliseconds(span: f64) -> String {
     }
 }
 
-/// Escapes control characters for a terminal, because much of the text in a request's record comes from the caller.
+/// Escapes control characters for a terminal, because much of the text in a request's record comes
+/// from the caller.
 pub(crate) fn printable(text: &str) -> String {
     text.chars()
         .flat_map(|c| {
@@ -175,7 +177,8 @@ fn processors(record: &RecentRequest) -> Option<String> {
     Some(outcomes(record.processors.as_deref()?) + &error)
 }
 
-/// Formats the recorded outcomes of a request's mirrors or external processors for display: `a=x,b=y` becomes `a: x, b: y`.
+/// Formats the recorded outcomes of a request's mirrors or external processors for display:
+/// `a=x,b=y` becomes `a: x, b: y`.
 fn outcomes(pairs: &str) -> String {
     printable(pairs).replace('=', ": ").replace(',', ", ")
 }

@@ -1,4 +1,5 @@
-//! Admin API handlers for recent requests: those that this node remembers, and those of all members.
+//! Admin API handlers for recent requests: those that this node remembers, and those of all
+//! members.
 
 use super::{AdminRequest, AdminResult, Reply, reply::read_pages};
 use crate::admin::request_story;
@@ -25,11 +26,13 @@ pub(crate) struct RequestFilter {
     pub client: Option<String>,
     /// Selects requests of which any attempt went to this upstream endpoint.
     pub endpoint: Option<String>,
-    /// Selects requests whose response has this error code, or of which any upstream attempt had this outcome.
+    /// Selects requests whose response has this error code, or of which any upstream attempt had
+    /// this outcome.
     pub reason: Option<String>,
     /// `failed`, `refused`, `slow`, `retried` or `sampled`, or several of them with commas between.
     pub kind: Option<String>,
-    /// Selects requests that ended after this time, which is written as in the access log: `2026-01-02T03:04:05.000Z`.
+    /// Selects requests that ended after this time, which is written as in the access log:
+    /// `2026-01-02T03:04:05.000Z`.
     pub after: Option<String>,
     pub limit: usize,
 }
@@ -121,7 +124,8 @@ fn find(recent: &RecentRequests, filter: &RequestFilter) -> FoundRequests {
                 .filter(|record| filter.matches(record)),
         );
     }
-    // The console asks for the requests of one subject every few seconds, so those without its name are not parsed.
+    // The console asks for the requests of one subject every few seconds, so those without its name
+    // are not parsed.
     let name = [&filter.route, &filter.service, &filter.provider]
         .into_iter()
         .flatten()
@@ -169,8 +173,8 @@ fn newest_first(mut records: Vec<RecentRequest>, limit: usize) -> Vec<RecentRequ
     records
 }
 
-/// Merges the recent requests of all members into one list, and names the members that did not answer. With `stories`, each request gets a
-/// description of what happened to it.
+/// Merges the recent requests of all members into one list, and names the members that did not
+/// answer. With `stories`, each request gets a description of what happened to it.
 fn merge(answers: Vec<MemberAnswer>, limit: usize, stories: bool) -> ClusterRequests {
     let (pages, silent) = read_pages::<FoundRequests>(answers);
     let oldest = pages

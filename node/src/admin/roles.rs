@@ -1,8 +1,10 @@
 //! Operators and their roles.
 //!
-//! The token of `[admin]` allows everything. All other tokens have a name and roles. They are defined in the node's configuration file, or
-//! created through the admin API. The latter are stored as API keys that no route accepts, so they expire, are revoked and are replicated
-//! like API keys. `operator_tokens` handles tokens from an authentication provider, and `sign_in` handles users with a password.
+//! The token of `[admin]` allows everything. All other tokens have a name and roles. They are
+//! defined in the node's configuration file, or created through the admin API. The latter are
+//! stored as API keys that no route accepts, so they expire, are revoked and are replicated like
+//! API keys. `operator_tokens` handles tokens from an authentication provider, and `sign_in`
+//! handles users with a password.
 
 use super::{AdminError, is_read, path_table::AdminPath};
 use actors::credentials::identity::Identity;
@@ -19,8 +21,8 @@ use std::sync::Arc;
 pub(super) struct Operator {
     pub(super) name: Arc<str>,
     roles: Vec<AdminRole>,
-    /// The name patterns of the configuration documents that the operator may change with the role `config-admin`. `None` if the role is
-    /// not restricted to certain documents.
+    /// The name patterns of the configuration documents that the operator may change with the role
+    /// `config-admin`. `None` if the role is not restricted to certain documents.
     pub(super) documents: Option<Arc<[Arc<str>]>>,
     /// The user, if the request has a name and a password.
     pub(super) user: Option<PasswordUser>,
@@ -46,8 +48,9 @@ impl Operator {
         }
     }
 
-    /// Creates an operator with the combined rights of several grants. Each grant has admin roles, and may be restricted to certain
-    /// configuration documents. Only a grant that itself allows all documents lifts another's restriction.
+    /// Creates an operator with the combined rights of several grants. Each grant has admin roles,
+    /// and may be restricted to certain configuration documents. Only a grant that itself allows
+    /// all documents lifts another's restriction.
     fn with_grants<'a>(
         name: Arc<str>,
         grants: impl IntoIterator<Item = (&'a [AdminRole], Option<&'a [Arc<str>]>)>,
@@ -71,7 +74,8 @@ impl Operator {
         }
     }
 
-    /// Creates an operator with the combined rights of these matching entries of `[[admin.operators]]`.
+    /// Creates an operator with the combined rights of these matching entries of
+    /// `[[admin.operators]]`.
     pub(super) fn from_rules<'a>(
         name: Arc<str>,
         rules: impl Iterator<Item = &'a OperatorRule>,
@@ -99,7 +103,8 @@ impl Operator {
         self.roles.contains(&AdminRole::Admin)
     }
 
-    /// Whether a provider has accepted the operator's token, and no entry of `[[admin.operators]]` fits it.
+    /// Whether a provider has accepted the operator's token, and no entry of `[[admin.operators]]`
+    /// fits it.
     pub(super) fn has_no_role(&self) -> bool {
         self.roles.is_empty()
     }
@@ -107,7 +112,8 @@ impl Operator {
     /// The operator with a token that was created through the API.
     pub(super) fn from_identity(identity: &Identity) -> Self {
         let client = &identity.client;
-        // The token may belong to a user, who may have fewer roles by now. Other tokens have a client without a record.
+        // The token may belong to a user, who may have fewer roles by now. Other tokens have a
+        // client without a record.
         let user = client.is_active().then(|| client.user());
         let has = |role: &Arc<str>| {
             user.as_ref().is_none_or(|user| {
@@ -154,7 +160,8 @@ impl Operator {
                 .is_none_or(|patterns| config::is_within_confinement(patterns, document))
     }
 
-    /// Whether the operator may purge the cache of the route, or replay the dead letters of the queue, that is defined at `place`.
+    /// Whether the operator may purge the cache of the route, or replay the dead letters of the
+    /// queue, that is defined at `place`.
     pub(super) fn may_operate(&self, place: &SourceLocation) -> bool {
         self.has(AdminRole::Operator)
             || place
@@ -162,7 +169,8 @@ impl Operator {
                 .is_some_and(|document| self.may_change(document))
     }
 
-    /// Returns the error for a command that needs the `operator` role because it affects more than the operator's own documents.
+    /// Returns the error for a command that needs the `operator` role because it affects more than
+    /// the operator's own documents.
     pub(super) fn lacks_operator_role(&self) -> AdminError {
         AdminError::Role {
             name: self.name.to_string(),

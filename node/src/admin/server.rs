@@ -1,4 +1,5 @@
-//! The server of the admin listener. It is separate from the gateway's listeners, so that their load cannot keep operators out.
+//! The server of the admin listener. It is separate from the gateway's listeners, so that their
+//! load cannot keep operators out.
 
 use super::{
     AccessPolicy, AdminApi, AdminBody, AdminHosts, BODY_MAX, NodeBackend,
@@ -174,7 +175,8 @@ async fn answer(
     operator_tokens::fetch_keys(&server.api.access, &head.headers, &server.backend.node).await;
     sign_in::check_user(&server.api.access, &mut head, &server.backend.node).await;
     if !connection.is_authenticated() {
-        // This comes before the body is read, so that a connection with a valid token is not evicted meanwhile.
+        // This comes before the body is read, so that a connection with a valid token is not
+        // evicted meanwhile.
         let server = server.clone();
         let connection = connection.clone();
         head = offload(&*world, move || {
@@ -225,8 +227,9 @@ async fn answer(
         );
         (reply, head, server, request_id)
     };
-    // Pages may take milliseconds, so they do not run on threads that serve requests. Changes of records run one after the other, except
-    // while the disk hangs: then they are refused at once and need not queue.
+    // Pages may take milliseconds, so they do not run on threads that serve requests. Changes of
+    // records run one after the other, except while the disk hangs: then they are refused at once
+    // and need not queue.
     let (reply, head, server, request_id) = if writes && !records.hangs() {
         offload_in_order(&*world, WorkQueue::RecordStore, work).await
     } else {

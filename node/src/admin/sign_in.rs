@@ -1,6 +1,7 @@
 //! Authenticates users of the admin API by name and password (HTTP Basic, RFC 7617).
 //!
-//! Checking a password is slow, so it happens before the request is handled. The result is stored in the request's extensions.
+//! Checking a password is slow, so it happens before the request is handled. The result is stored
+//! in the request's extensions.
 
 use super::{
     AccessPolicy, AdminError, path_match::AdminTarget, path_table::PathScope, roles::Operator,
@@ -14,7 +15,8 @@ use std::{
     time::Duration,
 };
 
-/// How long an operator is told to wait when a sign-in is refused because the node is checking too many passwords.
+/// How long an operator is told to wait when a sign-in is refused because the node is checking too
+/// many passwords.
 const BUSY: Duration = Duration::from_secs(1);
 
 /// A request extension with the result of checking an admin request's user name and password.

@@ -73,8 +73,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Checks the name, the roles and the permitted configuration documents of a new admin token, with messages that say more than serde's.
-/// Returns the documents.
+/// Checks the name, the roles and the permitted configuration documents of a new admin token, with
+/// messages that say more than serde's. Returns the documents.
 fn check_new_token(question: &Value) -> Result<Option<Vec<Arc<str>>>, String> {
     if !question.is_object() {
         return Err("the body is an object with a `name` and `roles`".into());

@@ -1,4 +1,5 @@
-//! Admin API handlers for traffic statistics by route, and for paths that return the responses of all cluster members side by side.
+//! Admin API handlers for traffic statistics by route, and for paths that return the responses of
+//! all cluster members side by side.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, reply::by_member};
 use crate::node::Node;
@@ -14,7 +15,8 @@ use data_plane::{
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
-/// Returns a function that gives the numbers of refused and of failed requests for a row of totals. The first row of a route gets all.
+/// Returns a function that gives the numbers of refused and of failed requests for a row of totals.
+/// The first row of a route gets all.
 pub(super) fn unserved_of_rows(node: &Node) -> impl FnMut(Option<&str>, &RouteTotals) -> [u64; 2] {
     let mut by_route = node.telemetry.outcomes.unserved_by_route();
     move |route, totals| match route {
@@ -62,7 +64,8 @@ pub(super) fn bounds_ms() -> Vec<u64> {
         .collect()
 }
 
-/// Returns the totals of each route, in the order of the routes. A route with several matches gets the sum over their paths.
+/// Returns the totals of each route, in the order of the routes. A route with several matches gets
+/// the sum over their paths.
 fn totals_by_route(snapshot: &Snapshot) -> Vec<(&str, RouteTotals)> {
     let (mut all, mut positions, mut counted) = (Vec::new(), HashMap::new(), HashSet::new());
     for live in snapshot
@@ -86,7 +89,8 @@ fn totals_by_route(snapshot: &Snapshot) -> Vec<(&str, RouteTotals)> {
     all
 }
 
-/// Returns the response totals of each route path that has answered a request, with the route's id (`None` for unrouted requests).
+/// Returns the response totals of each route path that has answered a request, with the route's id
+/// (`None` for unrouted requests).
 pub(super) fn counted_routes<'a>(
     node: &Node,
     snapshot: &'a Snapshot,
@@ -113,7 +117,8 @@ impl AdminRequest<'_> {
         Ok(Reply::json(&node_traffic(self.node()?)))
     }
 
-    /// Collects the admin API response `/v1/{page}` from all members. For `limits`, `limit` and `cursor` are passed on to each.
+    /// Collects the admin API response `/v1/{page}` from all members. For `limits`, `limit` and
+    /// `cursor` are passed on to each.
     pub(super) fn cluster_page(self, page: &str) -> AdminResult<ByMember<Value>> {
         let query = match (page, self.head.uri.query()) {
             ("limits", None) => "limit=500",

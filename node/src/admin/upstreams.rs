@@ -171,7 +171,8 @@ pub(super) fn upstream_report(
     }
 }
 
-/// Converts an endpoint's health report to its admin API form. All other fields keep their defaults.
+/// Converts an endpoint's health report to its admin API form. All other fields keep their
+/// defaults.
 fn health_fields(judged: &EndpointReport) -> UpstreamEndpoint {
     let RequestCounts {
         picks,

@@ -1,4 +1,5 @@
-//! The admin API handler and the metrics for usage statistics: how much each client has used each route across the cluster.
+//! The admin API handler and the metrics for usage statistics: how much each client has used each
+//! route across the cluster.
 
 use super::{
     AdminError, AdminRequest, AdminResult, Reply,
@@ -84,7 +85,8 @@ impl AdminRequest<'_> {
 }
 
 impl UsageQuestion {
-    /// Answers a usage query with one page. A cursor has the time of the first page, so that `since=1d` means the same on all pages.
+    /// Answers a usage query with one page. A cursor has the time of the first page, so that
+    /// `since=1d` means the same on all pages.
     pub(super) async fn answer(self, node: &Node) -> AdminResult<UsageTable> {
         let (asked_at, after) = match &self.cursor {
             Some(cursor) => {
@@ -125,7 +127,8 @@ impl UsageQuestion {
     }
 }
 
-/// Formats a page of usage as CSV. Only the first page has the heading, so that the pages can be joined.
+/// Formats a page of usage as CSV. Only the first page has the heading, so that the pages can be
+/// joined.
 fn csv_response(page: &UsageTable, is_first: bool) -> Response<Bytes> {
     let columns = columns(page);
     let heading = if is_first {

@@ -38,8 +38,8 @@ async fn own_versions(node: &Node) -> Vec<VersionedApi> {
     versioned_apis(&apis, &calls)
 }
 
-/// Returns the API versions of all members, with their calls from the usage records. Members whose release keeps no usage report their
-/// calls since they started.
+/// Returns the API versions of all members, with their calls from the usage records. Members whose
+/// release keeps no usage report their calls since they started.
 async fn cluster_versions(node: &Node) -> ClusterVersions {
     let (snapshot, now) = (node.snapshot.load_full(), node.world.wall_time());
     let of_others = async {
@@ -129,8 +129,8 @@ fn versioned_apis(apis: &[Arc<ApiConfig>], calls: &[CallerCalls]) -> Vec<Version
     apis.iter().map(versioned).collect()
 }
 
-/// Merges the API versions that members report. Only the call counts of members `without_usage` are kept; those of the others are in the
-/// cluster's usage records.
+/// Merges the API versions that members report. Only the call counts of members `without_usage` are
+/// kept; those of the others are in the cluster's usage records.
 fn merge(answers: Vec<MemberAnswer>, without_usage: &[Arc<str>]) -> ClusterVersions {
     let (pages, silent) = read_pages::<Vec<VersionedApi>>(answers);
     let mut apis = BTreeMap::<String, Vec<VersionUsage>>::new();

@@ -1,4 +1,5 @@
-//! Once a second, polls the state that background tasks and requests publish, and adds changes to the node's event log.
+//! Once a second, polls the state that background tasks and requests publish, and adds changes to
+//! the node's event log.
 
 pub(crate) mod actor_watch;
 pub(crate) mod certificate_watch;
@@ -34,10 +35,12 @@ use view_watch::ViewWatch;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Certificates, and which member sees which, are checked once in this many rounds of the node's watch loop.
+/// Certificates, and which member sees which, are checked once in this many rounds of the node's
+/// watch loop.
 const SLOW_ROUNDS: u64 = 5;
 
-/// The most restarted actors that get an event of their own in one round of the node's periodic checks. Further ones are only counted.
+/// The most restarted actors that get an event of their own in one round of the node's periodic
+/// checks. Further ones are only counted.
 const ACTORS_MAX: usize = 5;
 
 /// The parts of a node that are watched for changes, and the log that gets the events.

@@ -1,4 +1,5 @@
-//! `shoal actors`: shows the tree of actors (supervised background tasks), the busiest ones, the state of one actor, and its restarts.
+//! `shoal actors`: shows the tree of actors (supervised background tasks), the busiest ones, the
+//! state of one actor, and its restarts.
 
 mod text;
 

@@ -27,7 +27,8 @@ pub(super) enum Verb {
         /// A role: viewer, operator, admin, client-admin, config-admin or metrics. May be repeated.
         #[arg(long = "role", value_name = "ROLE", required = true)]
         roles: Vec<String>,
-        /// Restrict config-admin to documents with this name, in which * matches any characters. May be repeated.
+        /// Restrict config-admin to documents with this name, in which * matches any characters.
+        /// May be repeated.
         #[arg(long = "document", value_name = "PATTERN")]
         documents: Vec<String>,
         /// How long it is valid, such as 90d; forever if not set.

@@ -1,4 +1,5 @@
-//! Sends an operator's command to a running node's admin API, and turns a failure into a message for the operator.
+//! Sends an operator's command to a running node's admin API, and turns a failure into a message
+//! for the operator.
 
 pub(super) use data_plane::outbound::http_client::HostAddress;
 
@@ -33,7 +34,8 @@ const RESPONSE_MAX: usize = 64 * 1024 * 1024;
 /// How long a node may take to respond. It is longer than the node itself waits for other nodes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a node may take to respond to a configuration change, which it does only after trying the change on live traffic.
+/// How long a node may take to respond to a configuration change, which it does only after trying
+/// the change on live traffic.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// The node that receives the command, how it is reached, and the operator's token.
@@ -41,14 +43,16 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(12 * 60 * 60);
 pub(super) struct AdminClient {
     #[command(flatten)]
     node: AdminNode,
-    /// The node's admin token. Default: the token that a node of the same user on this machine generated at startup.
+    /// The node's admin token. Default: the token that a node of the same user on this machine
+    /// generated at startup.
     #[arg(long, env = "SHOAL_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(super) struct AdminNode {
-    /// The address of the node's admin listener. Default: the address in ./shoal.toml if it is on this machine, otherwise 127.0.0.1:9901.
+    /// The address of the node's admin listener. Default: the address in ./shoal.toml if it is on
+    /// this machine, otherwise 127.0.0.1:9901.
     #[arg(long, value_name = "ADDR", env = "SHOAL_ADMIN")]
     admin: Option<HostAddress>,
     /// The address that is used, once a request has been sent.
@@ -62,7 +66,8 @@ pub(super) struct AdminNode {
 /// A reply of the node.
 pub(super) struct Received<T> {
     pub(super) content: T,
-    /// The reply as it was received, for `-o json`: a node of another release may have more or fewer fields.
+    /// The reply as it was received, for `-o json`: a node of another release may have more or
+    /// fewer fields.
     pub(super) json: Value,
 }
 
@@ -171,7 +176,8 @@ impl AdminClient {
             .received(self.send(method, path, Some(&serde_json::json!(body)), surroundings)?)
     }
 
-    /// Sends a POST, for a command that acts differently if the node's release does not understand it.
+    /// Sends a POST, for a command that acts differently if the node's release does not understand
+    /// it.
     pub(super) fn try_post(
         &self,
         path: &str,
@@ -337,7 +343,8 @@ impl AdminClient {
         )
     }
 
-    /// Sends a change of a configuration document, or its dry run, to the admin API. Prints the errors that the node has found in it.
+    /// Sends a change of a configuration document, or its dry run, to the admin API. Prints the
+    /// errors that the node has found in it.
     pub(super) fn send_change(
         &self,
         (method, path): (Method, &str),
@@ -452,7 +459,8 @@ impl AdminNode {
                 .admin
                 .clone()
                 .unwrap_or_else(|| local_node::admin_address(surroundings));
-            // With `--ca`, TLS is used even if the address says otherwise, so that the token is never sent unencrypted.
+            // With `--ca`, TLS is used even if the address says otherwise, so that the token is
+            // never sent unencrypted.
             HostAddress {
                 tls: address.tls || self.ca.is_some(),
                 ..address
@@ -535,7 +543,8 @@ impl AdminNode {
         }
     }
 
-    /// Converts an error response of the admin API into the command's error, with the node's own message.
+    /// Converts an error response of the admin API into the command's error, with the node's own
+    /// message.
     fn api_error(&self, status: StatusCode, body: &[u8]) -> CliError {
         let ErrorReply {
             code,
@@ -652,9 +661,11 @@ pub(super) fn percent_encoded(word: &str) -> String {
 /// Which TLS server certificates a command trusts when it sends a request.
 #[derive(Clone, Copy)]
 pub(super) enum CertificateTrust<'a> {
-    /// Certificates signed by a CA in this file, or by a CA that the system trusts if there is no file.
+    /// Certificates signed by a CA in this file, or by a CA that the system trusts if there is no
+    /// file.
     Authorities(Option<&'a Path>),
-    /// Accepts any TLS server certificate. Only for processes on this machine, and only for requests without secrets.
+    /// Accepts any TLS server certificate. Only for processes on this machine, and only for
+    /// requests without secrets.
     Local,
 }
 

@@ -14,7 +14,8 @@ use http::Method;
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Verb {
-    /// Show the providers and their issuers' keys: the age of the keys, why the last fetch failed, and why a key is not used.
+    /// Show the providers and their issuers' keys: the age of the keys, why the last fetch failed,
+    /// and why a key is not used.
     Status(StatusArgs),
     /// End all browser sessions of a user, on all nodes.
     Logout(LogoutArgs),
@@ -36,7 +37,8 @@ pub(super) struct ForgetArgs {
 
 #[derive(clap::Args, Debug)]
 pub(super) struct LogoutArgs {
-    /// The user's `sub`, `oid`, `email` or `preferred_username`, or the client as `shoal requests` shows it.
+    /// The user's `sub`, `oid`, `email` or `preferred_username`, or the client as `shoal requests`
+    /// shows it.
     user: String,
     /// End only the sessions of this provider.
     #[arg(long)]

@@ -1,7 +1,8 @@
 //! `shoal backup`: saves the state of a node to one encrypted file.
 //!
-//! The backup of any node has all clients and API keys of the cluster. The backup of a node that can sign certificates also has the
-//! region's CA, so it can restore a region that has lost all its disks.
+//! The backup of any node has all clients and API keys of the cluster. The backup of a node that
+//! can sign certificates also has the region's CA, so it can restore a region that has lost all its
+//! disks.
 
 mod directory;
 mod guard;
@@ -33,7 +34,8 @@ use std::{
 /// The file name that stands for standard output or input.
 const STREAM: &str = "-";
 
-/// With `shoal backup --every`, the first and the longest time between two checks of whether a backup is due.
+/// With `shoal backup --every`, the first and the longest time between two checks of whether a
+/// backup is due.
 const LOOK_PAUSE_MIN: Duration = Duration::from_secs(10);
 const LOOK_PAUSE_MAX: Duration = Duration::from_secs(300);
 
@@ -42,16 +44,19 @@ pub(super) struct BackupArgs {
     /// The configuration file of this node; ./shoal.toml if not set.
     #[arg(short, long, value_name = "FILE", env = "SHOAL_CONFIG")]
     config: Option<PathBuf>,
-    /// The file to write, a directory in which each backup gets its own name, or - for standard output.
+    /// The file to write, a directory in which each backup gets its own name, or - for standard
+    /// output.
     #[arg(long, value_name = "PATH", required_unless_present = "forget")]
     to: Option<PathBuf>,
     /// Keep only this many backups of this node in the directory.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
-    /// Keep running, and make a backup whenever this node's newest backup in the directory reaches this age.
+    /// Keep running, and make a backup whenever this node's newest backup in the directory reaches
+    /// this age.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     every: Option<Duration>,
-    /// How often a timer runs this command, so that `shoal status` reports a backup that is overdue.
+    /// How often a timer runs this command, so that `shoal status` reports a backup that is
+    /// overdue.
     #[arg(long, value_name = "DURATION", value_parser = duration, env = "SHOAL_BACKUP_EXPECT_EVERY")]
     expect_every: Option<Duration>,
     /// Make this the latest backup although the state lacks something that the previous one has.
@@ -60,11 +65,12 @@ pub(super) struct BackupArgs {
     /// Make no backup, and end what `shoal status` reports of earlier ones.
     #[arg(long, conflicts_with = "to")]
     forget: bool,
-    /// Make --every and --keep count the backups of all nodes in the directory, for nodes whose names change.
+    /// Make --every and --keep count the backups of all nodes in the directory, for nodes whose
+    /// names change.
     #[arg(long, conflicts_with = "queues")]
     any_node: bool,
-    /// Include the messages in this node's queues on disk. After a restore, messages that were delivered after the backup are delivered
-    /// again.
+    /// Include the messages in this node's queues on disk. After a restore, messages that were
+    /// delivered after the backup are delivered again.
     #[arg(long)]
     queues: bool,
     /// Leave out the usage statistics and the times at which API keys were last used.
@@ -211,7 +217,8 @@ fn prepare<'a>(
     Ok(job)
 }
 
-/// Makes backups until a signal comes. A failed backup does not end the loop, because a pod whose container has ended gets no requests.
+/// Makes backups until a signal comes. A failed backup does not end the loop, because a pod whose
+/// container has ended gets no requests.
 fn repeat(
     every: Duration,
     job: &BackupJob<'_>,

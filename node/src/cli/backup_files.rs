@@ -1,4 +1,5 @@
-//! Copies the directories with usage files and queued messages into a backup. The node may be running meanwhile.
+//! Copies the directories with usage files and queued messages into a backup. The node may be
+//! running meanwhile.
 
 use ::cluster::{Disk, unless_missing};
 use std::{collections::BTreeMap, io, path::Path};
@@ -6,11 +7,12 @@ use std::{collections::BTreeMap, io, path::Path};
 /// The contents of copied files, by their paths below the `state_dir`.
 pub(super) type CopiedFiles = BTreeMap<String, Vec<u8>>;
 
-/// Copies the files of one directory of the `state_dir` into `files`. Fails with `FileTooLarge` if all files together would have more than
-/// `size_max` bytes.
+/// Copies the files of one directory of the `state_dir` into `files`. Fails with `FileTooLarge` if
+/// all files together would have more than `size_max` bytes.
 ///
-/// The files of a queue only grow, and a message is written to its new place before it is finished at its old one. So a second round that
-/// adds what has come meanwhile misses no message that has moved during the first.
+/// The files of a queue only grow, and a message is written to its new place before it is finished
+/// at its old one. So a second round that adds what has come meanwhile misses no message that has
+/// moved during the first.
 pub(super) fn copy(
     disk: &dyn Disk,
     (state_dir, directory): (&Path, &str),

@@ -11,7 +11,8 @@ pub(super) struct StartupBanner {
     revision: String,
     listeners: Vec<(String, String)>,
     admin: Option<String>,
-    /// The cluster's name and the address at which other nodes reach this one, as text for the startup banner.
+    /// The cluster's name and the address at which other nodes reach this one, as text for the
+    /// startup banner.
     cluster: Option<String>,
     /// The admin token, if it was created at the start.
     pub(super) token: Option<String>,

@@ -37,7 +37,8 @@ enum Verb {
         #[arg(long)]
         reason: Option<String>,
     },
-    /// Lift the bans of an address, a network or a client on all nodes, and reset its count of offences (strikes).
+    /// Lift the bans of an address, a network or a client on all nodes, and reset its count of
+    /// offences (strikes).
     Lift(Caller),
 }
 

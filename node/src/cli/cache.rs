@@ -32,10 +32,12 @@ enum Verb {
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("purged").required(true).multiple(true))]
 struct PurgeArgs {
-    /// A URL, or a path for all hosts. Without a query, it matches the path with any query. May be repeated.
+    /// A URL, or a path for all hosts. Without a query, it matches the path with any query. May be
+    /// repeated.
     #[arg(long, group = "purged")]
     url: Vec<String>,
-    /// A tag from `tags` of a route, or from Cache-Tag, Surrogate-Key or Cache-Groups. May be repeated.
+    /// A tag from `tags` of a route, or from Cache-Tag, Surrogate-Key or Cache-Groups. May be
+    /// repeated.
     #[arg(long, group = "purged")]
     tag: Vec<String>,
     /// The id of a route. May be repeated.
@@ -44,7 +46,8 @@ struct PurgeArgs {
     /// Purge all cached responses.
     #[arg(long, group = "purged")]
     all: bool,
-    /// Mark the responses as expired instead of removing them, so that they can be revalidated, or served stale where that is allowed.
+    /// Mark the responses as expired instead of removing them, so that they can be revalidated, or
+    /// served stale where that is allowed.
     #[arg(long)]
     soft: bool,
     /// Exit with 0 instead of 7 if some members have not confirmed.

@@ -1,4 +1,5 @@
-//! `shoal certificates`: a node's certificates with their expiry dates, and the status of ACME orders.
+//! `shoal certificates`: a node's certificates with their expiry dates, and the status of ACME
+//! orders.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -10,7 +11,8 @@ use api::certificates::CertificateReport;
 use http::Method;
 use serde_json::{Map, Value};
 
-/// The most host names that `shoal certificates` lists for one certificate. Further ones are only counted.
+/// The most host names that `shoal certificates` lists for one certificate. Further ones are only
+/// counted.
 const NAMES_MAX: usize = 3;
 
 #[derive(clap::Args, Debug)]

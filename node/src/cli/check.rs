@@ -1,7 +1,8 @@
-//! `shoal check`: validates a configuration, and prints its problems, or a summary if there are none.
+//! `shoal check`: validates a configuration, and prints its problems, or a summary if there are
+//! none.
 //!
-//! A configuration without errors also goes through the preparation steps of a node's startup, so that problems such as an unusable
-//! certificate are found before the node is restarted.
+//! A configuration without errors also goes through the preparation steps of a node's startup, so
+//! that problems such as an unusable certificate are found before the node is restarted.
 
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
 use crate::{StartProblem, check_files};
@@ -30,7 +31,8 @@ pub(super) struct Args {
     /// Treat warnings as errors.
     #[arg(long)]
     strict: bool,
-    /// Do not read variables, secrets and certificates that the file refers to, for builds that do not have them.
+    /// Do not read variables, secrets and certificates that the file refers to, for builds that do
+    /// not have them.
     #[arg(long)]
     without_secrets: bool,
 }
@@ -270,8 +272,8 @@ impl ConfigSummary {
     }
 }
 
-/// Returns the base URL of a provider's login pages for each host of its routes. The scheme and port that browsers use are known only for a
-/// listener on loopback.
+/// Returns the base URL of a provider's login pages for each host of its routes. The scheme and
+/// port that browsers use are known only for a listener on loopback.
 fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet<(String, String)> {
     let Some(login) = provider.login() else {
         return BTreeSet::new();
@@ -316,7 +318,8 @@ fn limits(gateway: &GatewayConfig) -> impl Iterator<Item = &Arc<Limit>> {
         .filter(move |limit| seen.insert(limit.name.as_str()))
 }
 
-/// Returns a note on how far a caller can exceed a limit that counts the costs which responses report.
+/// Returns a note on how far a caller can exceed a limit that counts the costs which responses
+/// report.
 fn overshoot(limit: &Limit, costs: &[&::config::ReportedCost]) -> String {
     let most = costs
         .iter()
@@ -329,8 +332,9 @@ fn overshoot(limit: &Limit, costs: &[&::config::ReportedCost]) -> String {
     .unwrap_or_default()
 }
 
-/// Describes the most that a limit admits for one key while all nodes can reach each other: the burst, the rate, and what a caller can get
-/// in addition by using all nodes at once. After a restart all token buckets are full.
+/// Describes the most that a limit admits for one key while all nodes can reach each other: the
+/// burst, the rate, and what a caller can get in addition by using all nodes at once. After a
+/// restart all token buckets are full.
 fn worst_case(limit: &Limit) -> String {
     let key: Vec<String> = limit.key.iter().map(key_part_name).collect();
     let key = match &limit.envoy {

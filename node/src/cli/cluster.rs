@@ -1,6 +1,8 @@
-//! `shoal cluster`: creates the certificate authorities and secrets of a cluster, and the tokens with which nodes join.
+//! `shoal cluster`: creates the certificate authorities and secrets of a cluster, and the tokens
+//! with which nodes join.
 //!
-//! Both commands work on the `state_dir` of a node, whether or not the node is running. `rotate` and `lock-out` need a running one.
+//! Both commands work on the `state_dir` of a node, whether or not the node is running. `rotate`
+//! and `lock-out` need a running one.
 
 mod lock_out;
 pub(super) mod rotate;
@@ -29,24 +31,28 @@ use std::{
     time::Duration,
 };
 
-/// The file name of the root CA's key in `[node] state_dir`, unless --root-key names another. The certificate has the extension `.pem`.
+/// The file name of the root CA's key in `[node] state_dir`, unless --root-key names another. The
+/// certificate has the extension `.pem`.
 const ROOT_KEY: &str = "cluster-root.key";
 
 /// The shortest lifetime of node certificates. Nodes would renew shorter ones all the time.
 const LIFE_MIN: Duration = Duration::from_secs(10);
 
-/// The shortest validity of a join token. Less is not enough to copy a token and start a node with it.
+/// The shortest validity of a join token. Less is not enough to copy a token and start a node with
+/// it.
 const EXPIRES_MIN: Duration = Duration::from_secs(1);
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Verb {
-    /// Create a cluster with this node as its first member; with --region, create the CA (certificate authority) of another region.
+    /// Create a cluster with this node as its first member; with --region, create the CA
+    /// (certificate authority) of another region.
     Init(InitArgs),
     /// Create a token with which nodes join the cluster, and print it.
     Token(TokenArgs),
     /// Replace a shared secret on all members, or go on with the last rotation.
     Rotate(rotate::Args),
-    /// Lock a node out for good: its certificate, its links, its join tokens, and any CA that it has.
+    /// Lock a node out for good: its certificate, its links, its join tokens, and any CA that it
+    /// has.
     LockOut(lock_out::Args),
 }
 
@@ -58,7 +64,8 @@ pub(super) struct InitArgs {
     /// Create the CA of this region in an existing cluster.
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// The file with the root CA's key; in the node's `state_dir` if not set. Its certificate has to be in the same directory.
+    /// The file with the root CA's key; in the node's `state_dir` if not set. Its certificate has
+    /// to be in the same directory.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
     /// How long node certificates are valid. Nodes renew them after two thirds of that time.
@@ -82,7 +89,8 @@ pub(super) struct TokenArgs {
     /// How long the token is valid.
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
     expires: Duration,
-    /// Nodes that join with this token also receive their region's CA, so that they can let other nodes join.
+    /// Nodes that join with this token also receive their region's CA, so that they can let other
+    /// nodes join.
     #[arg(long)]
     signer: bool,
     #[arg(short, long, value_enum, default_value_t)]

@@ -1,4 +1,5 @@
-//! Helpers for commands that read an admin API response which one node has merged from the responses of all cluster members.
+//! Helpers for commands that read an admin API response which one node has merged from the
+//! responses of all cluster members.
 
 use super::{
     CliError, Terminal,
@@ -18,7 +19,8 @@ pub(super) fn report_silent(
     Ok(())
 }
 
-/// Returns the items of a page, each with its JSON as received, for a command whose `-o json` prints items and not the page.
+/// Returns the items of a page, each with its JSON as received, for a command whose `-o json`
+/// prints items and not the page.
 pub(super) fn received_items<T: DeserializeOwned>(
     admin: &AdminClient,
     page: &Value,

@@ -1,5 +1,5 @@
-//! `shoal config`: shows the cluster's configuration documents, the JSON Schema of configuration files, the configuration in effect with
-//! all defaults, and the stored records.
+//! `shoal config`: shows the cluster's configuration documents, the JSON Schema of configuration
+//! files, the configuration in effect with all defaults, and the stored records.
 
 use super::{
     CliContext, CliError, Exit, Terminal,
@@ -22,14 +22,16 @@ pub(super) enum Verb {
     Export(documents::ExportArgs),
     /// Remove a document from the cluster, after a trial.
     Remove(documents::RemoveArgs),
-    /// Show changes that were acknowledged but are not in effect, and members that do not serve the documents.
+    /// Show changes that were acknowledged but are not in effect, and members that do not serve the
+    /// documents.
     Conflicts(documents::ReadArgs),
     /// Print the JSON Schema of configuration files, for editors.
     Schema {
         #[command(flatten)]
         _output: JsonOnly,
     },
-    /// Print the configuration in effect as JSON, with all defaults, the position of each part, and no secrets.
+    /// Print the configuration in effect as JSON, with all defaults, the position of each part, and
+    /// no secrets.
     Show {
         /// Use this file instead of asking the running node.
         file: Option<PathBuf>,
@@ -38,7 +40,8 @@ pub(super) enum Verb {
         #[command(flatten)]
         _output: JsonOnly,
     },
-    /// Print the clients, API keys and audit log on the disk of this node, one line of JSON each, without secrets. The node need not be running.
+    /// Print the clients, API keys and audit log on the disk of this node, one line of JSON each,
+    /// without secrets. The node need not be running.
     Dump {
         /// The configuration file of this node; ./shoal.toml if not set.
         #[arg(short, long, value_name = "FILE", env = "SHOAL_CONFIG")]

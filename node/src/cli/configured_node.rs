@@ -1,11 +1,13 @@
-//! Finds and opens the `state_dir` of a node, for the commands that work on it whether or not the node runs.
+//! Finds and opens the `state_dir` of a node, for the commands that work on it whether or not the
+//! node runs.
 
 use super::{CliContext, CliError, Exit, Terminal, block_on, error};
 use ::cluster::store::{NodeStore, StoreError};
 use config::{NodeIdentity, OwnCluster};
 use std::{path::PathBuf, time::Duration};
 
-/// How many times a command tries to open the node's on-disk state while a running node finishes its own write.
+/// How many times a command tries to open the node's on-disk state while a running node finishes
+/// its own write.
 const RETRIES: u32 = 50;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -17,7 +19,8 @@ pub(super) struct ConfiguredNode {
 }
 
 impl ConfiguredNode {
-    /// Reads a node's configuration file. Fails unless the node is in a cluster that signs its own certificates.
+    /// Reads a node's configuration file. Fails unless the node is in a cluster that signs its own
+    /// certificates.
     pub(super) fn of(
         named: Option<&PathBuf>,
         context: &CliContext,

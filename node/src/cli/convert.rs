@@ -1,5 +1,5 @@
-//! `shoal convert`: generates a shoal configuration from an nginx, Kong or envoyproxy/ratelimit configuration, from an OpenAPI document, or
-//! from Kubernetes objects.
+//! `shoal convert`: generates a shoal configuration from an nginx, Kong or envoyproxy/ratelimit
+//! configuration, from an OpenAPI document, or from Kubernetes objects.
 
 use super::{CliContext, CliError, Exit, Terminal, keys::import::yaml};
 use crate::{lifecycle::saved_configuration::node_source, objects::NodeObjectHost};
@@ -9,17 +9,20 @@ use translate::{
     objects::{convert_objects, is_kubernetes},
 };
 
-/// The size limit for a file of Kubernetes objects. It is higher because `kubectl get` repeats each object in an annotation.
+/// The size limit for a file of Kubernetes objects. It is higher because `kubectl get` repeats each
+/// object in an annotation.
 const OBJECTS_SIZE_MAX: usize = 4 * CONVERT_SIZE_MAX;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// The file to convert: an nginx configuration or the output of `nginx -T`; a Kong decK file; Kubernetes Ingresses or routes, also as
-    /// printed by `kubectl get -o yaml`; envoyproxy/ratelimit YAML, also inside ConfigMaps; or an OpenAPI 3.0 to 3.2 document. The result
-    /// refers to an OpenAPI document by this path, so save the result in the current directory.
+    /// The file to convert: an nginx configuration or the output of `nginx -T`; a Kong decK file;
+    /// Kubernetes Ingresses or routes, also as printed by `kubectl get -o yaml`;
+    /// envoyproxy/ratelimit YAML, also inside ConfigMaps; or an OpenAPI 3.0 to 3.2 document. The
+    /// result refers to an OpenAPI document by this path, so save the result in the current
+    /// directory.
     file: PathBuf,
-    /// An nginx directive, or a Kong plugin or field, to leave out without closing the routes that use it. Make sure first that nothing
-    /// relies on it for protection. May be repeated.
+    /// An nginx directive, or a Kong plugin or field, to leave out without closing the routes that
+    /// use it. Make sure first that nothing relies on it for protection. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     ignore: Vec<String>,
 }
@@ -116,7 +119,8 @@ pub(super) fn convert(
     Ok(Exit::Ok)
 }
 
-/// Parses the YAML or JSON documents of a file with Kubernetes objects. `None` if the file has no such objects.
+/// Parses the YAML or JSON documents of a file with Kubernetes objects. `None` if the file has no
+/// such objects.
 pub(super) fn read_objects(text: &str) -> Option<Result<Vec<serde_json::Value>, ConvertError>> {
     let text = ::config::strip_bom(text);
     let begins_key = |line: &str| {

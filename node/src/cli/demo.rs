@@ -1,6 +1,8 @@
-//! `shoal demo`: a cluster of three nodes in two regions, with services and some traffic, all in this process. It prints commands to try.
+//! `shoal demo`: a cluster of three nodes in two regions, with services and some traffic, all in
+//! this process. It prints commands to try.
 //!
-//! It writes only to a temporary folder, and connects only to this machine. If a port is taken, it uses another one.
+//! It writes only to a temporary folder, and connects only to this machine. If a port is taken, it
+//! uses another one.
 
 mod buttons;
 mod control;
@@ -55,7 +57,8 @@ const ORDERS_FILE: &str = "orders.toml";
 /// The timeout for each admin API request that the demo sends while it starts.
 const START_MAX: Duration = Duration::from_secs(20);
 
-/// How long requests in flight may take when the demo ends. Its event streams would never end by themselves.
+/// How long requests in flight may take when the demo ends. Its event streams would never end by
+/// themselves.
 const LAST_REQUESTS: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args, Debug)]
@@ -233,7 +236,8 @@ async fn console_link(world: &dyn World, nodes: &DemoCluster) -> Result<String, 
     Ok(format!("http://{}{}", nodes.nodes[0].admin, code.path))
 }
 
-/// Creates an API key for each of the two clients of the demo's versioned API. Returns each key with the version that its client calls.
+/// Creates an API key for each of the two clients of the demo's versioned API. Returns each key
+/// with the version that its client calls.
 async fn create_keys(
     world: &dyn World,
     nodes: &DemoCluster,
@@ -786,7 +790,8 @@ mod tests {
         drop(ending);
         let closed = async {
             for address in addresses {
-                // Without a pause, these connections would fill the backlog and take the processor from the node that ends.
+                // Without a pause, these connections would fill the backlog and take the processor
+                // from the node that ends.
                 while world.connect(address).await.is_ok() {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

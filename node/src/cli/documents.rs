@@ -1,5 +1,5 @@
-//! `shoal diff`, `apply`, `history`, `rollback`, and the subcommands of `shoal config` for the configuration documents stored in the
-//! cluster.
+//! `shoal diff`, `apply`, `history`, `rollback`, and the subcommands of `shoal config` for the
+//! configuration documents stored in the cluster.
 
 mod directory;
 mod export;
@@ -36,10 +36,12 @@ const DOCUMENTS: &str = "/v1/documents?limit=500";
 
 #[derive(clap::Args, Debug)]
 struct DraftArgs {
-    /// The document's file; its included files and the public files that it names are read too. A directory from `shoal config export` is
-    /// also accepted, and its documents form one change. `diff` also accepts Kubernetes objects as YAML.
+    /// The document's file; its included files and the public files that it names are read too. A
+    /// directory from `shoal config export` is also accepted, and its documents form one change.
+    /// `diff` also accepts Kubernetes objects as YAML.
     file: PathBuf,
-    /// The name of the document. Default: the file name without its extension, or `main` for shoal.toml.
+    /// The name of the document. Default: the file name without its extension, or `main` for
+    /// shoal.toml.
     #[arg(long)]
     name: Option<String>,
 }
@@ -88,14 +90,16 @@ pub(super) struct ApplyArgs {
     /// Apply the change without a trial.
     #[arg(long)]
     now: bool,
-    /// Let the trial pass despite refusals that the impact analysis could not predict, such as those from a new firewall, limit or
-    /// provider.
+    /// Let the trial pass despite refusals that the impact analysis could not predict, such as
+    /// those from a new firewall, limit or provider.
     #[arg(long)]
     accept_refusals: bool,
-    /// Stop if recent requests would be newly refused or lose their route, or if that cannot be determined.
+    /// Stop if recent requests would be newly refused or lose their route, or if that cannot be
+    /// determined.
     #[arg(long)]
     stop_if_harmful: bool,
-    /// Stop unless the document is at this revision. Use `none` if the document must not exist yet, and `exported` for a directory.
+    /// Stop unless the document is at this revision. Use `none` if the document must not exist yet,
+    /// and `exported` for a directory.
     #[arg(long, value_name = "REVISION")]
     expect: Option<String>,
     #[command(flatten)]
@@ -117,7 +121,8 @@ pub(super) struct RemoveArgs {
 pub(super) struct RollbackArgs {
     /// The name of the document.
     name: String,
-    /// A revision from `shoal history`. If not set, the last change is undone in all documents that it changed.
+    /// A revision from `shoal history`. If not set, the last change is undone in all documents that
+    /// it changed.
     revision: Option<String>,
     #[command(flatten)]
     change: ChangeArgs,
@@ -189,7 +194,8 @@ impl DraftArgs {
 }
 
 impl ApplyArgs {
-    /// Makes a configuration change with the options of `shoal apply`. `expected` has the revision that each document must be at.
+    /// Makes a configuration change with the options of `shoal apply`. `expected` has the revision
+    /// that each document must be at.
     fn make(
         &self,
         target: Target,
@@ -244,7 +250,8 @@ impl ChangeArgs {
         query
     }
 
-    /// Shows the dry run of a configuration change and then applies it, unless somebody else has changed the document in between.
+    /// Shows the dry run of a configuration change and then applies it, unless somebody else has
+    /// changed the document in between.
     fn make(
         &self,
         change: Change,
@@ -340,7 +347,8 @@ struct Change {
     accepts_refusals: bool,
 }
 
-/// What a configuration change applies, removes or rolls back. Each `String` is the name of a configuration document.
+/// What a configuration change applies, removes or rolls back. Each `String` is the name of a
+/// configuration document.
 enum Target {
     Document(String, DocumentFiles),
     Removal(String),
@@ -349,8 +357,8 @@ enum Target {
 }
 
 impl Target {
-    /// Sends a configuration change, or its dry run, to the admin API. If `after` has the report of an earlier dry run, the node refuses
-    /// the change if a document has changed since then.
+    /// Sends a configuration change, or its dry run, to the admin API. If `after` has the report of
+    /// an earlier dry run, the node refuses the change if a document has changed since then.
     fn send(
         &self,
         query: &str,
@@ -412,7 +420,8 @@ pub(super) fn diff(
     })
 }
 
-/// Prints how a document's file differs from what is served. Returns whether there is no difference.
+/// Prints how a document's file differs from what is served. Returns whether there is no
+/// difference.
 fn diff_document(
     args: &DiffArgs,
     context: &CliContext,
@@ -457,7 +466,8 @@ fn diff_objects(
     Ok(diff.same)
 }
 
-/// Reads the Kubernetes objects of a file, or returns `None` if it has none. The data of Secrets is removed, so that it is never sent.
+/// Reads the Kubernetes objects of a file, or returns `None` if it has none. The data of Secrets is
+/// removed, so that it is never sent.
 fn objects_in(file: &Path, context: &CliContext) -> Result<Option<Vec<Value>>, CliError> {
     let is_yaml = file.extension().is_none_or(|ending| ending != "toml");
     let text = is_yaml

@@ -1,4 +1,5 @@
-//! `shoal drill`: makes an actor panic or stall, to test how the node copes. Requests should not be affected.
+//! `shoal drill`: makes an actor panic or stall, to test how the node copes. Requests should not be
+//! affected.
 
 use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient};
 use api::actors::{DrillReport, DrillRequest};

@@ -1,7 +1,8 @@
 //! `shoal error`: explains error codes. It needs no running node.
 //!
-//! Codes from E1xxx to W4xxx are for configurations and are explained in `config`. E4xxx and E5xxx are for requests and are explained by
-//! [`ErrorCode`]. This file explains E6xxx for commands and E9xxx for the admin API.
+//! Codes from E1xxx to W4xxx are for configurations and are explained in `config`. E4xxx and E5xxx
+//! are for requests and are explained by [`ErrorCode`]. This file explains E6xxx for commands and
+//! E9xxx for the admin API.
 
 use super::{CliError, Exit, Terminal};
 use ::config::{ErrorCode, explain_code};
@@ -73,7 +74,8 @@ pub(super) fn error(args: &Args, terminal: &mut Terminal<'_>) -> Result<Exit, Cl
     Ok(Exit::Ok)
 }
 
-/// Suggests the codes that begin with the same digits, so that an HTTP status such as 413 leads to E4130.
+/// Suggests the codes that begin with the same digits, so that an HTTP status such as 413 leads to
+/// E4130.
 fn help_for_unknown(code: &str) -> String {
     let prefix = format!("E{}", code.trim_start_matches('E'));
     let similar: Vec<&str> = all()

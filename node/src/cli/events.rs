@@ -24,16 +24,16 @@ const COUNT: u16 = 50;
 /// How often `--follow` asks for new events.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How old an event must be, in milliseconds, before `--follow` shows it. The delay lets slower nodes report, so that events come in order
-/// and with all of their nodes.
+/// How old an event must be, in milliseconds, before `--follow` shows it. The delay lets slower
+/// nodes report, so that events come in order and with all of their nodes.
 const SETTLED_MS: u64 = 2_000;
 
-/// The query that `shoal events --follow` repeats. It looks back some minutes, because some events, such as the end of a limit's refusals,
-/// are detected only a minute after they happened.
+/// The query that `shoal events --follow` repeats. It looks back some minutes, because some events,
+/// such as the end of a limit's refusals, are detected only a minute after they happened.
 const FOLLOWED: &str = "since=3m&limit=500";
 
-/// How many printed event reports `shoal events --follow` remembers to avoid duplicates: more than there can be in the period that it
-/// queries.
+/// How many printed event reports `shoal events --follow` remembers to avoid duplicates: more than
+/// there can be in the period that it queries.
 const SHOWN_MAX: usize = 100_000;
 
 /// The smallest clock correction or uncertainty, in milliseconds, that is reported.
@@ -191,7 +191,8 @@ impl ShownEvents {
         item.ids.iter().all(|id| !self.ids.contains(id))
     }
 
-    /// Remembers an event as printed, by the ids of the nodes' reports that were merged into it. Returns whether all of those ids are new.
+    /// Remembers an event as printed, by the ids of the nodes' reports that were merged into it.
+    /// Returns whether all of those ids are new.
     fn add(&mut self, item: &ClusterEvent) -> bool {
         let is_new = self.is_new(item);
         for id in &item.ids {

@@ -29,14 +29,17 @@ pub(super) struct Args {
     /// A header of the request. May be repeated.
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
     headers: Vec<String>,
-    /// File with a token that is sent as `Authorization: Bearer`; `-` for standard input. The explanation does not show it.
+    /// File with a token that is sent as `Authorization: Bearer`; `-` for standard input. The
+    /// explanation does not show it.
     #[arg(long, value_name = "FILE")]
     bearer: Option<PathBuf>,
-    /// File with the body; `-` for standard input. It is treated as JSON unless a header gives another type. A running node accepts about
-    /// 50 KiB; with `--on`, the route's own limit applies.
+    /// File with the body; `-` for standard input. It is treated as JSON unless a header gives
+    /// another type. A running node accepts about 50 KiB; with `--on`, the route's own limit
+    /// applies.
     #[arg(long, value_name = "FILE")]
     body: Option<PathBuf>,
-    /// File with the caller's certificate in PEM. It is treated as verified if the listener asks for one. A key in the file is not sent.
+    /// File with the caller's certificate in PEM. It is treated as verified if the listener asks
+    /// for one. A key in the file is not sent.
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
     /// The address of the caller; this machine if not set.

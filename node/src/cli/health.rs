@@ -1,4 +1,5 @@
-//! `shoal health`: a health check for containers, so that the image needs no separate program for it.
+//! `shoal health`: a health check for containers, so that the image needs no separate program for
+//! it.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -16,8 +17,9 @@ const URL_HELP: &str = "write it as http://host:port/path";
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// The address of the node's admin listener. Default: the address in ./shoal.toml if it is on this machine, or else 127.0.0.1:9901. On
-    /// this machine, TLS is detected and any certificate is accepted.
+    /// The address of the node's admin listener. Default: the address in ./shoal.toml if it is on
+    /// this machine, or else 127.0.0.1:9901. On this machine, TLS is detected and any certificate
+    /// is accepted.
     #[arg(long, value_name = "ADDR", env = "SHOAL_ADMIN")]
     admin: Option<HostAddress>,
     /// Check whether the node runs, not whether it accepts requests: a draining node does not.

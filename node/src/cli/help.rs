@@ -72,9 +72,11 @@ pub(super) struct Args {
     command: Vec<String>,
 }
 
-/// The whole command line. clap has no headings for commands, so their list is part of the template.
+/// The whole command line. clap has no headings for commands, so their list is part of the
+/// template.
 ///
-/// Scripts find the commands under `Commands:`, up to the next line that ends with a colon. So the titles of groups have none.
+/// Scripts find the commands under `Commands:`, up to the next line that ends with a colon. So the
+/// titles of groups have none.
 pub fn grouped_command() -> Command {
     let command = Cli::command();
     let heading = command.get_styles().get_header();

@@ -1,4 +1,5 @@
-//! What commands know of a node that runs under the shipped systemd unit: its file, its variables and its state.
+//! What commands know of a node that runs under the shipped systemd unit: its file, its variables
+//! and its state.
 
 use ::cluster::{Disk, unless_missing};
 use config::{STATE_DIR_VARIABLE, strip_bom};
@@ -47,7 +48,8 @@ pub(super) fn add_variables(
     Ok(())
 }
 
-/// Reads assignments by the rules of `EnvironmentFile=` in systemd.exec(5). Unlike a shell, they expand nothing.
+/// Reads assignments by the rules of `EnvironmentFile=` in systemd.exec(5). Unlike a shell, they
+/// expand nothing.
 fn parse_variables(mut text: &str) -> HashMap<String, String> {
     let mut variables = HashMap::new();
     while let Some(line) = text.split_inclusive('\n').next() {

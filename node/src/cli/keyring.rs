@@ -1,7 +1,8 @@
 //! `shoal keyring`: shows and rotates the secrets that all nodes of a cluster share.
 //!
-//! It works on the `state_dir` of a node, or on the file of `[cluster] secrets`. It sees only this node: the operator has to confirm that a
-//! step is done on all nodes before the next one. `shoal cluster rotate` does all steps on all nodes.
+//! It works on the `state_dir` of a node, or on the file of `[cluster] secrets`. It sees only this
+//! node: the operator has to confirm that a step is done on all nodes before the next one.
+//! `shoal cluster rotate` does all steps on all nodes.
 
 mod pepper_guard;
 
@@ -37,7 +38,8 @@ pub(super) enum Verb {
         #[command(flatten)]
         at: KeyringArgs,
     },
-    /// Print this node's current secret, to replace that in `authority` or `secrets` of `[cluster]` after a rotation or a lock-out.
+    /// Print this node's current secret, to replace that in `authority` or `secrets` of `[cluster]`
+    /// after a rotation or a lock-out.
     Export {
         /// The configuration file of this node; ./shoal.toml if not set.
         #[arg(short, long, value_name = "FILE", env = "SHOAL_CONFIG")]
@@ -356,7 +358,8 @@ fn list(
     Ok(())
 }
 
-/// Prints the state of a keyring key after a step of its rotation. Text output also says what the operator should do next.
+/// Prints the state of a keyring key after a step of its rotation. Text output also says what the
+/// operator should do next.
 fn print_step(
     purpose: KeyPurpose,
     id: KeyId,

@@ -1,6 +1,7 @@
 //! `shoal keys` and `shoal clients`: API keys and the clients that own them.
 //!
-//! Standard output has only the result, so that `shoal keys create acme | …` passes on the key alone.
+//! Standard output has only the result, so that `shoal keys create acme | …` passes on the key
+//! alone.
 
 pub(super) mod changes;
 pub(super) mod import;
@@ -124,7 +125,8 @@ pub(super) enum Verb {
     },
     /// Import keys that another gateway issued, from a CSV, JSON or YAML file or a Kong export.
     Import(import::Args),
-    /// Show changes of keys and clients that were overwritten by changes made on another node at the same time.
+    /// Show changes of keys and clients that were overwritten by changes made on another node at
+    /// the same time.
     Conflicts {
         #[command(flatten)]
         admin: AdminClient,
@@ -224,7 +226,8 @@ pub(super) struct ClientProfileArgs {
     /// The client's id in other systems, which routes can pass on as {client_ref}.
     #[arg(long = "ref", value_name = "ID")]
     reference: Option<String>,
-    /// An attribute, which routes can pass on as {client.NAME}. `NAME=` removes it. May be repeated.
+    /// An attribute, which routes can pass on as {client.NAME}. `NAME=` removes it. May be
+    /// repeated.
     #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = attribute)]
     attributes: Vec<(String, String)>,
 }
@@ -566,7 +569,8 @@ pub(super) fn sorted<T, K: Ord>(list: Received<Vec<T>>, key: impl Fn(&T) -> K) -
     }
 }
 
-/// Fetches a path of the admin API from every member. Also returns a warning that names the members which did not reply.
+/// Fetches a path of the admin API from every member. Also returns a warning that names the members
+/// which did not reply.
 fn pages_of_all_members<T: DeserializeOwned>(
     admin: &AdminClient,
     page: &str,
@@ -620,7 +624,8 @@ fn pages_of_all_members<T: DeserializeOwned>(
     ))
 }
 
-/// Merges the members' lists of conflicting writes to replicated records, the latest first and without duplicates.
+/// Merges the members' lists of conflicting writes to replicated records, the latest first and
+/// without duplicates.
 fn conflicts(
     admin: &AdminClient,
     pages: Vec<List<Value>>,

@@ -1,7 +1,7 @@
 //! `shoal kubernetes`: makes and renews the Secrets with which a cluster runs in Kubernetes.
 //!
-//! Both commands run in a pod, as jobs of the Helm chart, and are safe to repeat: they do not change existing Secrets that are still
-//! usable.
+//! Both commands run in a pod, as jobs of the Helm chart, and are safe to repeat: they do not
+//! change existing Secrets that are still usable.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -37,15 +37,16 @@ use std::{
     time::Duration,
 };
 
-/// The shortest validity of a join token that `shoal kubernetes` creates. A shorter one could expire before the command's next run replaces
-/// it.
+/// The shortest validity of a join token that `shoal kubernetes` creates. A shorter one could
+/// expire before the command's next run replaces it.
 const EXPIRES_MIN: Duration = Duration::from_secs(60);
 
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Verb {
     /// Create the Secrets of a cluster, or of another region, if they are missing.
     Init(InitArgs),
-    /// Keep a join token for nodes outside Kubernetes in a Secret, and replace it before it expires.
+    /// Keep a join token for nodes outside Kubernetes in a Secret, and replace it before it
+    /// expires.
     JoinToken(JoinTokenArgs),
 }
 
@@ -53,10 +54,12 @@ pub(super) enum Verb {
 pub(super) struct InitArgs {
     #[command(flatten)]
     region: RegionArgs,
-    /// Also create the Secret of this region, to be copied to its own Kubernetes cluster. Can be repeated.
+    /// Also create the Secret of this region, to be copied to its own Kubernetes cluster. Can be
+    /// repeated.
     #[arg(long, value_name = "REGION")]
     add_region: Vec<String>,
-    /// Do not create a new cluster: fail if neither this region's Secret nor the root Secret, from which it could be created, exists.
+    /// Do not create a new cluster: fail if neither this region's Secret nor the root Secret, from
+    /// which it could be created, exists.
     #[arg(long)]
     existing: bool,
     /// How long node certificates are valid. Nodes renew them after two thirds of that time.
@@ -86,7 +89,8 @@ struct RegionArgs {
     /// `[node] region` of the nodes.
     #[arg(long, value_name = "REGION")]
     region: String,
-    /// The names of the Secrets begin with this: PREFIX-root, PREFIX-region-REGION, PREFIX-admin, PREFIX-join.
+    /// The names of the Secrets begin with this: PREFIX-root, PREFIX-region-REGION, PREFIX-admin,
+    /// PREFIX-join.
     #[arg(long, value_name = "PREFIX")]
     prefix: String,
     /// The namespace of the Secrets. Default: that of the pod.
@@ -236,8 +240,8 @@ struct ClusterRoot {
     keyring: Keyring,
 }
 
-/// Reads the root CA and keyring from their Kubernetes Secret, or creates them if `may_create`. `wanted` is the name of the Secret that is
-/// to be made with them.
+/// Reads the root CA and keyring from their Kubernetes Secret, or creates them if `may_create`.
+/// `wanted` is the name of the Secret that is to be made with them.
 async fn find_or_create_root(
     args: &RegionArgs,
     wanted: &str,
@@ -378,7 +382,8 @@ fn unusable(name: &str, why: &str) -> CliError {
     }
 }
 
-/// Reports what `shoal kubernetes` has done with each Kubernetes Secret: as text at once, or as JSON at the end.
+/// Reports what `shoal kubernetes` has done with each Kubernetes Secret: as text at once, or as
+/// JSON at the end.
 struct SecretReport<'a> {
     output: OutputFormat,
     out: &'a mut (dyn Write + Send),

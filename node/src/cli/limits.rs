@@ -1,4 +1,5 @@
-//! `shoal limits`: the counters of all limits, the usage of one key, and the most that a limit admits during a partition.
+//! `shoal limits`: the counters of all limits, the usage of one key, and the most that a limit
+//! admits during a partition.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -25,7 +26,8 @@ use std::{collections::BTreeMap, fmt::Write as _};
 pub(super) struct Args {
     #[command(subcommand)]
     verb: Option<Verb>,
-    /// With `-o json`, print the response of each node. Text output always shows the totals of all nodes.
+    /// With `-o json`, print the response of each node. Text output always shows the totals of all
+    /// nodes.
     #[arg(long)]
     cluster: bool,
     #[command(flatten)]
@@ -40,7 +42,8 @@ enum Verb {
     Status {
         /// The name of the limit, as in `shoal limits`.
         limit: String,
-        /// One value for each part of the limit's key, in the same order, such as an address for client_ip.
+        /// One value for each part of the limit's key, in the same order, such as an address for
+        /// client_ip.
         key: Vec<String>,
         #[command(flatten)]
         admin: AdminClient,
@@ -60,14 +63,16 @@ enum Verb {
     Reset {
         /// The name of the limit, as in `shoal limits`.
         limit: String,
-        /// One value for each part of the limit's key, in the same order, such as an address for client_ip.
+        /// One value for each part of the limit's key, in the same order, such as an address for
+        /// client_ip.
         key: Vec<String>,
         #[command(flatten)]
         admin: AdminClient,
         #[arg(short, long, value_enum, default_value_t)]
         output: OutputFormat,
     },
-    /// Show the maximum that each limit admits for one key during a network partition between regions or nodes.
+    /// Show the maximum that each limit admits for one key during a network partition between
+    /// regions or nodes.
     Predict {
         #[command(flatten)]
         admin: AdminClient,
@@ -235,7 +240,8 @@ fn limits_by_member(
     admin: &AdminClient,
     context: &CliContext,
 ) -> Result<ByMember<MemberLimits>, CliError> {
-    // A cursor is a name, and sorts like it. Members may have different limits, so the one that is furthest behind decides.
+    // A cursor is a name, and sorts like it. Members may have different limits, so the one that is
+    // furthest behind decides.
     let cursor = |page: &ByMember<MemberLimits>| {
         page.members
             .values()
@@ -277,7 +283,8 @@ fn limits_by_member(
     Ok(all)
 }
 
-/// The counters of all members. Earlier releases have them only in their whole lists, which cost far more.
+/// The counters of all members. Earlier releases have them only in their whole lists, which cost
+/// far more.
 fn totals_by_member(
     admin: &AdminClient,
     context: &CliContext,

@@ -1,5 +1,6 @@
-//! Lets commands reach a node on the same machine without options. The address comes from `./shoal.toml` or the installed
-//! file. The admin token that the node generated comes from a file that only the node's user can read.
+//! Lets commands reach a node on the same machine without options. The address comes from
+//! `./shoal.toml` or the installed file. The admin token that the node generated comes from a file
+//! that only the node's user can read.
 
 use super::{CliContext, FILE, admin_client::HostAddress, installation};
 use data_plane::telemetry::log;
@@ -12,8 +13,8 @@ use std::{
 /// The address of the admin listener if the node's configuration file sets none.
 const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9901);
 
-/// Returns the admin address for commands without `--admin`. A `shoal.toml` that happens to be in the current directory never directs them
-/// to another machine.
+/// Returns the admin address for commands without `--admin`. A `shoal.toml` that happens to be in
+/// the current directory never directs them to another machine.
 pub(super) fn admin_address(context: &CliContext) -> HostAddress {
     configured_address(context).unwrap_or_else(|| plain_address(DEFAULT_ADDRESS))
 }
@@ -39,7 +40,8 @@ fn configured_address(context: &CliContext) -> Option<HostAddress> {
     };
     let text = String::from_utf8(context.world.disk().read(&file).inspect_err(warn).ok()?).ok()?;
     let files = context.files(&file);
-    // The table alone is quick to read, and is found although the rest has mistakes, which is when an operator asks the node.
+    // The table alone is quick to read, and is found although the rest has mistakes, which is when
+    // an operator asks the node.
     let alone = admin_table(&text).and_then(|table| {
         files
             .load_text_without_secrets(&*context.world, &table)
@@ -111,7 +113,8 @@ fn token_paths(address: SocketAddr, context: &CliContext) -> impl Iterator<Item 
         })
 }
 
-/// Returns the files in which a node of this user, or the installed one, may have left the token for this address.
+/// Returns the files in which a node of this user, or the installed one, may have left the token
+/// for this address.
 fn token_files(address: &HostAddress, context: &CliContext) -> Vec<PathBuf> {
     let ips: Vec<IpAddr> = match address.host.parse() {
         _ if !address.is_local() => Vec::new(),
@@ -189,7 +192,8 @@ pub(super) struct TokenFile<'c> {
 }
 
 impl<'c> TokenFile<'c> {
-    /// Writes the token to the first of its possible paths that is writable. The error is that of the last path.
+    /// Writes the token to the first of its possible paths that is writable. The error is that of
+    /// the last path.
     pub(super) fn write(
         address: SocketAddr,
         token: &str,
@@ -222,7 +226,8 @@ impl<'c> TokenFile<'c> {
 impl Drop for TokenFile<'_> {
     fn drop(&mut self) {
         let disk = self.context.world.disk();
-        // The next node may have taken over the address already. A file that stays has a token that nothing accepts.
+        // The next node may have taken over the address already. A file that stays has a token that
+        // nothing accepts.
         if disk
             .read(&self.path)
             .is_ok_and(|content| content == self.content.as_bytes())

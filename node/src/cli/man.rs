@@ -8,7 +8,8 @@ use std::{io, path::PathBuf};
 #[derive(clap::Args, Debug)]
 #[command(after_help = "To read the first page: shoal man | man -l -")]
 pub(super) struct Args {
-    /// Write a man page for each command into this directory, which must exist. Without this option, the main page is printed.
+    /// Write a man page for each command into this directory, which must exist. Without this
+    /// option, the main page is printed.
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
 }

@@ -1,4 +1,5 @@
-//! Commands for the members of a cluster: `shoal members`, `join`, `leave`, `drain`, `force-leave` and `force-ready`.
+//! Commands for the members of a cluster: `shoal members`, `join`, `leave`, `drain`, `force-leave`
+//! and `force-ready`.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -27,8 +28,8 @@ use std::{
 /// The interval of `--watch` and `--wait`.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often `--wait` polls a draining node that still has queued messages. It is short because the node reports its final message counts
-/// only for a moment before it ends.
+/// How often `--wait` polls a draining node that still has queued messages. It is short because the
+/// node reports its final message counts only for a moment before it ends.
 const BACKLOG_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args, Debug)]
@@ -133,7 +134,8 @@ pub(super) fn members(
     }
 }
 
-/// How long a draining node must be unreachable before it counts as ended, once its last deadline has passed.
+/// How long a draining node must be unreachable before it counts as ended, once its last deadline
+/// has passed.
 const GONE_AFTER: Duration = Duration::from_secs(10);
 
 #[expect(clippy::disallowed_methods, reason = "the command measures real time")]
@@ -186,7 +188,8 @@ pub(super) fn fetch_members(
     }
 }
 
-/// A node without a cluster, in the form of a member. Its JSON has only the fields that such a node has.
+/// A node without a cluster, in the form of a member. Its JSON has only the fields that such a node
+/// has.
 fn lone_node(
     admin: &AdminClient,
     context: &CliContext,
@@ -374,7 +377,8 @@ pub(super) fn drain(
     let mut left_behind = String::new();
     while began.elapsed() < args.timeout {
         let looked = args.admin.try_fetch::<NodeQueues>("/v1/queues", context);
-        // A short silence does not mean that the node has ended. But its machine may have been shut down together with it.
+        // A short silence does not mean that the node has ended. But its machine may have been shut
+        // down together with it.
         let left = match looked {
             Err(SendFailure::ConnectionRefused(_)) => true,
             Err(SendFailure::Other(CliError {
@@ -535,7 +539,8 @@ fn row(member: &ClusterMember) -> [String; HEADS.len()] {
     ]
 }
 
-/// Formats which members see each other: a row for each member's view, and a column for each member that it may see.
+/// Formats which members see each other: a row for each member's view, and a column for each member
+/// that it may see.
 fn matrix(views: &MemberViews) -> String {
     let mut head = vec!["sees".to_string()];
     head.extend(views.members.iter().cloned());

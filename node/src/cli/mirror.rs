@@ -1,4 +1,5 @@
-//! `shoal mirror`: the outcomes of mirrored requests on all nodes, and where the mirrors' responses differ from the original ones.
+//! `shoal mirror`: the outcomes of mirrored requests on all nodes, and where the mirrors' responses
+//! differ from the original ones.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,

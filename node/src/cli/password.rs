@@ -1,5 +1,5 @@
-//! Reads passwords from the terminal without echo, or else from standard input. Passwords are not passed as arguments, because other users
-//! of the machine can see those.
+//! Reads passwords from the terminal without echo, or else from standard input. Passwords are not
+//! passed as arguments, because other users of the machine can see those.
 
 use super::{CliError, Terminal};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
@@ -35,7 +35,8 @@ pub(super) fn read_password(name: &str, terminal: &mut Terminal<'_>) -> Result<S
     Ok(without_line_end(text))
 }
 
-/// Prompts for a password and reads it without echo. The prompt goes to standard error, because scripts capture standard output.
+/// Prompts for a password and reads it without echo. The prompt goes to standard error, because
+/// scripts capture standard output.
 fn read_hidden(prompt: &str, terminal: &mut Terminal<'_>) -> Result<String, CliError> {
     write!(terminal.err, "{prompt}")?;
     terminal.err.flush()?;

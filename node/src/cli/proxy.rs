@@ -1,4 +1,5 @@
-//! `shoal proxy`: forwards all requests from one listening address to one target. It generates the equivalent of a configuration file.
+//! `shoal proxy`: forwards all requests from one listening address to one target. It generates the
+//! equivalent of a configuration file.
 
 use super::{CliContext, CliError, Exit, FILE, Terminal, admin_client::HostAddress, serve};
 use ::config::{OsSource, load_text};
@@ -10,8 +11,8 @@ pub(super) struct Args {
     listen: String,
     /// The target: `http://127.0.0.1:3000`, `https://…` or `h2c://…`.
     target: String,
-    /// Forward traffic with as few changes as possible: keep paths byte for byte, and allow long URLs, long pauses and any protocol
-    /// upgrade.
+    /// Forward traffic with as few changes as possible: keep paths byte for byte, and allow long
+    /// URLs, long pauses and any protocol upgrade.
     #[arg(long)]
     transparent: bool,
 }

@@ -230,7 +230,8 @@ pub(super) fn queues(
     })
 }
 
-/// Formats a line for each queue and node with waiting messages or dead letters on disk. `line` builds it from a phrase with the counts.
+/// Formats a line for each queue and node with waiting messages or dead letters on disk. `line`
+/// builds it from a phrase with the counts.
 pub(super) fn backlog_lines(
     reports: &[QueueReport],
     mut line: impl FnMut(&QueueReport, String) -> Option<String>,

@@ -1,4 +1,5 @@
-//! Lets a command filter and sort a list from the admin API, while each item keeps its original JSON.
+//! Lets a command filter and sort a list from the admin API, while each item keeps its original
+//! JSON.
 
 use super::admin_client::Received;
 use serde_json::Value;

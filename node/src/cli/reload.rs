@@ -8,7 +8,8 @@ use http::Method;
 pub(super) struct Args {
     #[command(flatten)]
     admin: AdminClient,
-    /// Accept a configuration without a listener or a route. By default, shoal assumes that such a file is still being written.
+    /// Accept a configuration without a listener or a route. By default, shoal assumes that such a
+    /// file is still being written.
     #[arg(long)]
     allow_empty: bool,
     #[arg(short, long, value_enum, default_value_t)]

@@ -1,4 +1,5 @@
-//! `shoal requests`: lists the recent requests of all nodes, or describes in detail how one request was handled.
+//! `shoal requests`: lists the recent requests of all nodes, or describes in detail how one request
+//! was handled.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -18,12 +19,14 @@ use std::{
 /// How often `--follow` asks for new requests.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many requests `--follow` remembers to have shown. Each answer repeats some of the one before, because the clocks of nodes differ.
+/// How many requests `--follow` remembers to have shown. Each answer repeats some of the one
+/// before, because the clocks of nodes differ.
 const SHOWN_MAX: usize = 10_000;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// Show what happened to one request. Give its request id, its trace id, or the id from an error response.
+    /// Show what happened to one request. Give its request id, its trace id, or the id from an
+    /// error response.
     #[arg(value_name = "ID", conflicts_with_all = ["route", "service", "listener", "provider", "status", "client", "endpoint", "reason", "kind", "follow"])]
     id: Option<String>,
     /// Show only requests on the route with this id, as this command and `shoal explain` show it.
@@ -47,7 +50,8 @@ pub(super) struct Args {
     /// Show only requests that were sent to this endpoint, whether or not it responded.
     #[arg(long, value_name = "ADDRESS")]
     endpoint: Option<String>,
-    /// Show only requests with this error code, such as E4290, or with this outcome of an attempt, such as `refused`.
+    /// Show only requests with this error code, such as E4290, or with this outcome of an attempt,
+    /// such as `refused`.
     #[arg(long, value_name = "REASON")]
     reason: Option<String>,
     /// Show only requests of these kinds, with commas between.
@@ -248,8 +252,8 @@ fn cells(record: &RecentRequest) -> [String; 8] {
     ]
 }
 
-/// Says briefly what went wrong with a request: shoal's error code, the outcome of the last failed upstream attempt, or both. Without
-/// either, it returns `slow` for a slow request.
+/// Says briefly what went wrong with a request: shoal's error code, the outcome of the last failed
+/// upstream attempt, or both. Without either, it returns `slow` for a slow request.
 fn reason(record: &RecentRequest) -> String {
     let failed = record
         .attempts

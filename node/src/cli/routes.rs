@@ -1,4 +1,5 @@
-//! `shoal routes`: the routes of a configuration file, with their operations and the gRPC methods that they expose by JSON transcoding.
+//! `shoal routes`: the routes of a configuration file, with their operations and the gRPC methods
+//! that they expose by JSON transcoding.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error,
@@ -25,7 +26,8 @@ pub(super) struct Args {
     /// Print an OpenAPI document for this gRPC service.
     #[arg(long, value_name = "SERVICE")]
     openapi: Option<String>,
-    /// The admin listener to ask for routes from Kubernetes objects, if the file makes the node serve any.
+    /// The admin listener to ask for routes from Kubernetes objects, if the file makes the node
+    /// serve any.
     #[command(flatten)]
     admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
@@ -91,7 +93,8 @@ pub(super) fn routes(
     Ok(Exit::Ok)
 }
 
-/// Formats one line for each route, followed by one for each of its operations and each JSON transcoding path of its services.
+/// Formats one line for each route, followed by one for each of its operations and each JSON
+/// transcoding path of its services.
 fn text(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> String {
     let mut rows = vec![["route", "match", "to"].map(str::to_string)];
     for live in &snapshot.routes {
@@ -137,7 +140,8 @@ fn text(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> String {
     aligned(&rows)
 }
 
-/// One match of a route that comes from a Kubernetes object. It has the fields that `-o json` has for the routes of the file.
+/// One match of a route that comes from a Kubernetes object. It has the fields that `-o json` has
+/// for the routes of the file.
 #[derive(Serialize)]
 struct ObjectRouteLine {
     id: String,
@@ -149,7 +153,8 @@ struct ObjectRouteLine {
     object: String,
 }
 
-/// Returns a line for each match of a route that comes from a Kubernetes object, and none for other routes.
+/// Returns a line for each match of a route that comes from a Kubernetes object, and none for other
+/// routes.
 fn of_object(route: &RouteDescription) -> Vec<ObjectRouteLine> {
     let Some(object) = &route.object else {
         return Vec::new();

@@ -1,4 +1,5 @@
-//! `shoal run`: starts a node from a configuration file, or from the last good configuration if the file has errors.
+//! `shoal run`: starts a node from a configuration file, or from the last good configuration if the
+//! file has errors.
 
 use super::{CliContext, CliError, Exit, Terminal, error, serve::serve};
 use crate::lifecycle::{
@@ -13,11 +14,13 @@ pub(super) struct Args {
     /// The configuration file; ./shoal.toml if not set.
     #[arg(short, long, value_name = "FILE", env = "SHOAL_CONFIG")]
     config: Option<PathBuf>,
-    /// The node's `[node] state_dir`, unless the configuration file names one. If that file is missing or has errors, the node starts with
-    /// the last good configuration, which is stored there.
+    /// The node's `[node] state_dir`, unless the configuration file names one. If that file is
+    /// missing or has errors, the node starts with the last good configuration, which is stored
+    /// there.
     #[arg(long, value_name = "DIR", env = "SHOAL_STATE_DIR")]
     pub(super) state_dir: Option<PathBuf>,
-    /// A token from `shoal cluster token`, for a node that is not a member yet. It takes precedence over the token in the file.
+    /// A token from `shoal cluster token`, for a node that is not a member yet. It takes precedence
+    /// over the token in the file.
     #[arg(
         long,
         value_name = "TOKEN",
@@ -25,7 +28,8 @@ pub(super) struct Args {
         hide_env_values = true
     )]
     join_token: Option<String>,
-    /// Run a cluster without certificates, so that nodes are not authenticated. Only for clusters on loopback.
+    /// Run a cluster without certificates, so that nodes are not authenticated. Only for clusters
+    /// on loopback.
     #[arg(long)]
     insecure_dev: bool,
 }
@@ -55,8 +59,8 @@ pub(super) fn run(
     start(&args, files, gateway, context, terminal)
 }
 
-/// Runs the node from its configuration files. The outer error comes before anything is bound or opened, so that the node can still fall
-/// back on its saved configuration.
+/// Runs the node from its configuration files. The outer error comes before anything is bound or
+/// opened, so that the node can still fall back on its saved configuration.
 fn start_from_files(
     args: &Args,
     context: &CliContext,
@@ -99,7 +103,8 @@ fn start(
     serve(gateway, Some(files), given, context, terminal)
 }
 
-/// Returns the warning to print if the node is started with `--insecure-dev`, which turns off authentication between nodes.
+/// Returns the warning to print if the node is started with `--insecure-dev`, which turns off
+/// authentication between nodes.
 fn insecure_dev_warning(args: &Args, gateway: &GatewayConfig) -> Option<&'static str> {
     args.insecure_dev.then_some(match &gateway.cluster {
         Some(cluster) if cluster.is_loopback_only() => {
@@ -127,7 +132,8 @@ fn from_files(
     }
 }
 
-/// The last good configuration from `--state-dir`. The node still watches the original files, and serves them once they have no errors.
+/// The last good configuration from `--state-dir`. The node still watches the original files, and
+/// serves them once they have no errors.
 fn from_saved_state(
     args: &Args,
     failure: CliError,

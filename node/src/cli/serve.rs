@@ -1,8 +1,9 @@
 //! Serves a configuration until a signal or an operator ends the node.
 //!
-//! The configuration files are reloaded on SIGHUP and whenever they change. SIGTERM drains the node: it becomes unready, waits for
-//! `drain.wait`, lets requests in flight finish within `drain.bound`, and closes its listeners. SIGINT (ctrl-c) does the same without the
-//! wait. A second signal ends the process at once.
+//! The configuration files are reloaded on SIGHUP and whenever they change. SIGTERM drains the
+//! node: it becomes unready, waits for `drain.wait`, lets requests in flight finish within
+//! `drain.bound`, and closes its listeners. SIGINT (ctrl-c) does the same without the wait. A
+//! second signal ends the process at once.
 
 use super::{
     CliContext, CliError, Exit, Terminal,
@@ -129,7 +130,8 @@ fn check_sockets(gateway: &GatewayConfig, context: &CliContext) -> Result<(), Cl
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LeaveTrigger {
     Signal,
-    /// A request on the admin API. The process manager may still send a signal, which must not cut the drain short.
+    /// A request on the admin API. The process manager may still send a signal, which must not cut
+    /// the drain short.
     Operator,
 }
 

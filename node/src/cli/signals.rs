@@ -15,10 +15,12 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Installs the signal handlers. Signals are kept from now on, even if nothing waits for them yet.
+    /// Installs the signal handlers. Signals are kept from now on, even if nothing waits for them
+    /// yet.
     pub(super) fn new() -> Result<Self, CliError> {
         let listen = |kind| signal(kind).map_err(|error| setup_failed(&error));
-        // An upload beyond `ulimit -f` then fails, instead of ending the process. The handler stays installed.
+        // An upload beyond `ulimit -f` then fails, instead of ending the process. The handler stays
+        // installed.
         drop(listen(SignalKind::from_raw(SIGXFSZ))?);
         Ok(Self {
             hangup: listen(SignalKind::hangup())?,
@@ -35,8 +37,8 @@ impl Signals {
     }
 }
 
-/// Keeps SIGHUP from ending a node that still reads its configuration. The handler stays installed, and a node that has started reads its
-/// files once more.
+/// Keeps SIGHUP from ending a node that still reads its configuration. The handler stays installed,
+/// and a node that has started reads its files once more.
 pub(super) fn survive_hangup() -> Result<(), CliError> {
     super::block_on(async {
         signal(SignalKind::hangup())

@@ -1,6 +1,8 @@
-//! `shoal sim`: starts the simulator, the program `shoal-sim` in the same folder, which runs whole clusters on a simulated clock.
+//! `shoal sim`: starts the simulator, the program `shoal-sim` in the same folder, which runs whole
+//! clusters on a simulated clock.
 //!
-//! It is a separate program because it replaces the clock functions of the C library, which a gateway must not do.
+//! It is a separate program because it replaces the clock functions of the C library, which a
+//! gateway must not do.
 
 use super::{CliContext, CliError, Exit, error};
 use std::{ffi::OsString, io, os::unix::process::CommandExt, path::PathBuf, process::Command};

@@ -1,5 +1,5 @@
-//! `shoal status`: prints the cluster's list of problems, and which command to run next. The nodes detect the problems, and this command
-//! only displays them.
+//! `shoal status`: prints the cluster's list of problems, and which command to run next. The nodes
+//! detect the problems, and this command only displays them.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, count, pause,
@@ -13,7 +13,8 @@ use api::{
 use serde::Serialize;
 use std::{collections::BTreeSet, time::Duration};
 
-/// How long `shoal status` lets nodes count requests, which they begin when they are first asked for their overview.
+/// How long `shoal status` lets nodes count requests, which they begin when they are first asked
+/// for their overview.
 const COUNTING_TIME: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
@@ -110,7 +111,8 @@ pub(super) fn status(
     Ok(if is_well { Exit::Ok } else { Exit::Failed })
 }
 
-/// Builds the problem list for a node of 0.3.0, which keeps none: only the members that do not answer are known.
+/// Builds the problem list for a node of 0.3.0, which keeps none: only the members that do not
+/// answer are known.
 fn of_earlier_release(overviews: &ByMember<NodeOverview>) -> ClusterProblems {
     let finding = |level, text: String, next: &str| Finding {
         level,

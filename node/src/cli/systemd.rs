@@ -7,7 +7,8 @@ use std::{
     path::Path,
 };
 
-/// Whether standard error goes to the journal. Programs that write elsewhere may have inherited the variable, which is `DEVICE:INODE`.
+/// Whether standard error goes to the journal. Programs that write elsewhere may have inherited the
+/// variable, which is `DEVICE:INODE`.
 pub(super) fn writes_to_journal(context: &CliContext) -> bool {
     let is_own = |stream: &String| {
         context

@@ -40,8 +40,8 @@ pub(super) fn escaped(text: &str) -> String {
 /// The most items that one page of the admin API has.
 pub(super) const COUNT_MAX: u16 = 500;
 
-/// Formats the note below a truncated list: that there are older `kind` than the `shown` newest, and how to see them. `filters` names the
-/// command's filter options, if it has any.
+/// Formats the note below a truncated list: that there are older `kind` than the `shown` newest,
+/// and how to see them. `filters` names the command's filter options, if it has any.
 pub(super) fn cut_note(kind: &str, shown: usize, filters: &str) -> String {
     let mut note = format!("there are older {kind} than these {shown}");
     if shown < COUNT_MAX.into() {

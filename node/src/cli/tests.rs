@@ -1,9 +1,11 @@
-//! Tests of argument parsing, and of the output and exit codes of commands that need no running node.
+//! Tests of argument parsing, and of the output and exit codes of commands that need no running
+//! node.
 
 use super::*;
 use data_plane::world::threads::Threads;
 
-/// Runs a command with a new folder that has `text` as its `shoal.toml`. `FILE` in the arguments stands for its path.
+/// Runs a command with a new folder that has `text` as its `shoal.toml`. `FILE` in the arguments
+/// stands for its path.
 fn perform(arguments: &str, content: &str) -> (Exit, String, String) {
     let directory = tempfile::tempdir().expect("a folder");
     let file = directory.path().join(FILE);

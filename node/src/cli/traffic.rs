@@ -25,13 +25,15 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-/// A route's request rate, statuses and latencies between two readings of its counters, summed over all nodes.
+/// A route's request rate, statuses and latencies between two readings of its counters, summed over
+/// all nodes.
 #[derive(Clone, PartialEq, Debug, Default)]
 struct RouteTraffic {
     per_second: f64,
     /// All requests, the refused ones, and the failed ones.
     responses: [u64; 3],
-    /// A cumulative histogram of response times: the count up to each bucket's limit, then the total.
+    /// A cumulative histogram of response times: the count up to each bucket's limit, then the
+    /// total.
     durations: Vec<u64>,
 }
 
@@ -75,8 +77,8 @@ pub(super) fn traffic(
     }
 }
 
-/// Returns the traffic between two samples by route, and the limits of the duration buckets in milliseconds. Nodes that did not answer both
-/// times, or have restarted meanwhile, are left out.
+/// Returns the traffic between two samples by route, and the limits of the duration buckets in
+/// milliseconds. Nodes that did not answer both times, or have restarted meanwhile, are left out.
 fn between(
     before: &ByMember<NodeTraffic>,
     now: &ByMember<NodeTraffic>,
@@ -151,7 +153,8 @@ fn growth(before: &[u64], now: &[u64]) -> Vec<u64> {
 }
 
 impl RouteTraffic {
-    /// Returns a quantile of the response times in milliseconds, as the upper limit of its bucket. `None` beyond the last limit.
+    /// Returns a quantile of the response times in milliseconds, as the upper limit of its bucket.
+    /// `None` beyond the last limit.
     fn quantile(&self, share: f64, bounds: &[f64]) -> Option<f64> {
         let all = *self.durations.last()?;
         let bucket = self

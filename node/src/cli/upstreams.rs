@@ -1,4 +1,5 @@
-//! `shoal upstreams`: the endpoints of all services with their health, and draining of one endpoint.
+//! `shoal upstreams`: the endpoints of all services with their health, and draining of one
+//! endpoint.
 
 mod drain;
 
@@ -26,7 +27,8 @@ pub(super) struct Args {
     verb: Option<Verb>,
     /// Show only this service.
     service: Option<String>,
-    /// With `-o json`, print the response of each node. Text output always shows where other nodes differ.
+    /// With `-o json`, print the response of each node. Text output always shows where other nodes
+    /// differ.
     #[arg(long)]
     cluster: bool,
     #[command(flatten)]
@@ -103,7 +105,8 @@ pub(super) fn upstreams(
     Ok(Exit::Ok)
 }
 
-/// Formats a line for each endpoint whose health at other nodes differs from its health at the node that the command has asked.
+/// Formats a line for each endpoint whose health at other nodes differs from its health at the node
+/// that the command has asked.
 fn differences(services: &[UpstreamReport], page: &ClusterUpstreams) -> String {
     let mut notes = String::new();
     for service in services {
@@ -225,7 +228,8 @@ fn row(service: &UpstreamReport, endpoint: &UpstreamEndpoint) -> [String; HEADS.
     ]
 }
 
-/// The health of an endpoint. `healthy` is shown only after a request or a probe has succeeded, and if the last connection did not fail.
+/// The health of an endpoint. `healthy` is shown only after a request or a probe has succeeded, and
+/// if the last connection did not fail.
 fn verdict(endpoint: &UpstreamEndpoint) -> String {
     match endpoint.verdict.as_deref().unwrap_or("-") {
         "healthy" if endpoint.connect_error.is_some() => "not connected".to_string(),

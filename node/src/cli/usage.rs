@@ -28,12 +28,12 @@ pub(super) struct Args {
     /// Show only this route, or one version of it, as in `orders@v1`.
     #[arg(long, value_name = "ID")]
     route: Option<String>,
-    /// Group the rows by client, route, version, and minute, hour, day or month. Separate several with commas, or use `none`. Default:
-    /// client, or route with --client.
+    /// Group the rows by client, route, version, and minute, hour, day or month. Separate several
+    /// with commas, or use `none`. Default: client, or route with --client.
     #[arg(long, value_name = "WHAT")]
     by: Vec<String>,
-    /// Start of the period: a duration before now (7d), a day in UTC (2026-11-24) or a time (2026-11-24T06:00:00Z). Default: the beginning
-    /// of the month.
+    /// Start of the period: a duration before now (7d), a day in UTC (2026-11-24) or a time
+    /// (2026-11-24T06:00:00Z). Default: the beginning of the month.
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
     /// End of the period (exclusive): a day or a time. Default: now.
@@ -42,8 +42,8 @@ pub(super) struct Args {
     /// A month in UTC, such as 2026-11, or `this` or `last`.
     #[arg(long, conflicts_with_all = ["since", "until"])]
     month: Option<String>,
-    /// Show only this many of the highest-ranking rows. Default: 20 in a table that is not grouped by time; otherwise all rows, sorted by
-    /// name.
+    /// Show only this many of the highest-ranking rows. Default: 20 in a table that is not grouped
+    /// by time; otherwise all rows, sorted by name.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     top: Option<u16>,
     /// What the rows are ranked by. Default: requests.
@@ -55,7 +55,8 @@ pub(super) struct Args {
     /// Fail if any counts may be missing.
     #[arg(long)]
     strict: bool,
-    /// With --strict, accept that the last seconds of killed nodes are missing, if all members respond.
+    /// With --strict, accept that the last seconds of killed nodes are missing, if all members
+    /// respond.
     #[arg(long, requires = "strict")]
     accept_kills: bool,
     #[command(flatten)]

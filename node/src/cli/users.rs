@@ -1,4 +1,5 @@
-//! `shoal users` and `shoal login`: manage and sign in users, which are people or programs with a password.
+//! `shoal users` and `shoal login`: manage and sign in users, which are people or programs with a
+//! password.
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -37,7 +38,8 @@ pub(super) enum Verb {
         #[arg(short, long, value_enum, default_value_t)]
         output: OutputFormat,
     },
-    /// Set another password, which is asked for or read from standard input. A client without one becomes a user.
+    /// Set another password, which is asked for or read from standard input. A client without one
+    /// becomes a user.
     Passwd {
         name: String,
         #[command(flatten)]
@@ -96,7 +98,8 @@ pub(super) struct UserTermsArgs {
     /// A role that the user's tokens have. May be repeated; an empty one removes all.
     #[arg(long = "role", value_name = "ROLE")]
     roles: Vec<String>,
-    /// A role in the admin API: viewer, operator, admin, client-admin, config-admin or metrics. May be repeated; an empty one removes all.
+    /// A role in the admin API: viewer, operator, admin, client-admin, config-admin or metrics. May
+    /// be repeated; an empty one removes all.
     #[arg(long = "admin-role", value_name = "ROLE")]
     admin_roles: Vec<String>,
 }

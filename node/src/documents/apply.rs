@@ -1,11 +1,15 @@
 //! Rolls an operator's configuration change out to all nodes.
 //!
 //! 1. This node validates the change together with all other configuration documents.
-//! 2. Members predict its effect on their recent requests, and one member serves it in a canary trial.
-//! 3. Every reachable member fetches and prepares the change. If any member refuses, the change is aborted.
-//! 4. This node stores the change and replicates its records. Nothing is permanent before this step.
+//! 2. Members predict its effect on their recent requests, and one member serves it in a canary
+//!    trial.
+//! 3. Every reachable member fetches and prepares the change. If any member refuses, the change is
+//!    aborted.
+//! 4. This node stores the change and replicates its records. Nothing is permanent before this
+//!    step.
 //!
-//! The canary serves the change only for as long as its lease is renewed. `verdict.rs` decides whether the trial fails.
+//! The canary serves the change only for as long as its lease is renewed. `verdict.rs` decides
+//! whether the trial fails.
 
 use super::{
     ChangeError, ChangeRequest, Documents, Expectation,
@@ -28,15 +32,18 @@ use futures_util::future::join_all;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// How long the response to a stored configuration change waits for the cluster's members to serve that change.
+/// How long the response to a stored configuration change waits for the cluster's members to serve
+/// that change.
 const UPTAKE_WAIT: Duration = Duration::from_secs(5);
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a change waits for a new node to get the records. The first change of a cluster cannot wait for `/readyz`, which needs it.
+/// How long a change waits for a new node to get the records. The first change of a cluster cannot
+/// wait for `/readyz`, which needs it.
 const RECORDS_WAIT: Duration = Duration::from_secs(15);
 
-/// A guard that marks the configuration documents of a change request as being changed through this node.
+/// A guard that marks the configuration documents of a change request as being changed through this
+/// node.
 struct Claim(Arc<Documents>, Arc<ChangeRequest>);
 
 impl Drop for Claim {
@@ -47,8 +54,9 @@ impl Drop for Claim {
 }
 
 impl Documents {
-    /// Validates a configuration change, runs its canary trial, stores it, and returns its report. If the caller stops waiting, the trial
-    /// ends when its lease expires and nothing is changed; `stored` is called once it is too late for that.
+    /// Validates a configuration change, runs its canary trial, stores it, and returns its report.
+    /// If the caller stops waiting, the trial ends when its lease expires and nothing is changed;
+    /// `stored` is called once it is too late for that.
     pub(crate) async fn change(
         self: &Arc<Self>,
         request: ChangeRequest,
@@ -205,8 +213,8 @@ impl Documents {
         Ok(report)
     }
 
-    /// Marks the request's configuration documents as being changed. Waits for a running change with the same content, and fails for one
-    /// with other content.
+    /// Marks the request's configuration documents as being changed. Waits for a running change
+    /// with the same content, and fails for one with other content.
     async fn claim(self: &Arc<Self>, request: &Arc<ChangeRequest>) -> Result<Claim, ChangeError> {
         loop {
             let ended = self.change_ended.notified();
@@ -247,8 +255,8 @@ impl Documents {
         report
     }
 
-    /// Has the members prepare a configuration change, and stores it. Returns the stored change, and the members that a rollback has gone
-    /// on without.
+    /// Has the members prepare a configuration change, and stores it. Returns the stored change,
+    /// and the members that a rollback has gone on without.
     async fn commit(
         self: &Arc<Self>,
         request: &Arc<ChangeRequest>,
@@ -257,7 +265,8 @@ impl Documents {
         (claim, stored): (Claim, impl FnOnce(&Change) + Send + 'static),
     ) -> Result<(Draft, Vec<MemberNote>), ChangeError> {
         let _turn = self.commit_turn.lock().await;
-        // Other documents may have changed meanwhile, and the change has to fit them. Its own must not have.
+        // Other documents may have changed meanwhile, and the change has to fit them. Its own must
+        // not have.
         let again = request.expecting(|document| {
             Expectation::Revision(
                 tried
@@ -375,8 +384,8 @@ impl Documents {
         Ok(silent)
     }
 
-    /// Has one member confirm that it can load a configuration change. This is required even if the operator skips members, so that a
-    /// document which no member can serve is never stored.
+    /// Has one member confirm that it can load a configuration change. This is required even if the
+    /// operator skips members, so that a document which no member can serve is never stored.
     async fn prepare_at_one(
         self: &Arc<Self>,
         members: &[Participant],
@@ -405,8 +414,8 @@ impl Documents {
         }
     }
 
-    /// Stores a configuration change at this node. Its contents (blobs) reach the disk before the replicated records that refer to them,
-    /// and those records are written together.
+    /// Stores a configuration change at this node. Its contents (blobs) reach the disk before the
+    /// replicated records that refer to them, and those records are written together.
     async fn store_change(self: &Arc<Self>, change: &Change) -> Result<(), ChangeError> {
         let id = change.lead().id;
         self.offload(move |it| it.library.keep(id)).await;
@@ -465,8 +474,8 @@ impl Documents {
         Ok(())
     }
 
-    /// Adds to the report of a configuration change which members serve it, and what has become of it if another one was made at the same
-    /// time.
+    /// Adds to the report of a configuration change which members serve it, and what has become of
+    /// it if another one was made at the same time.
     async fn add_uptake(
         self: &Arc<Self>,
         report: &mut ChangeReport,
@@ -554,8 +563,8 @@ impl Documents {
     }
 }
 
-/// Lists the members that do not serve all of the stored configuration. A dry run compares a proposed change with the stored configuration,
-/// not with what these members serve.
+/// Lists the members that do not serve all of the stored configuration. A dry run compares a
+/// proposed change with the stored configuration, not with what these members serve.
 fn holding(survey: &Survey) -> Vec<MemberDocuments> {
     survey
         .present
@@ -565,8 +574,8 @@ fn holding(survey: &Survey) -> Vec<MemberDocuments> {
         .collect()
 }
 
-/// Takes the members that the operator skips out of a configuration change, and returns them. Fails for a member whose release is too old,
-/// unless it is skipped or this is a rollback.
+/// Takes the members that the operator skips out of a configuration change, and returns them. Fails
+/// for a member whose release is too old, unless it is skipped or this is a rollback.
 fn leave_out(survey: &mut Survey, request: &ChangeRequest) -> Result<Vec<MemberNote>, ChangeError> {
     let is_skipped = |name: &str| request.skip.iter().any(|skipped| skipped == name);
     let older = survey

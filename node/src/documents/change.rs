@@ -9,34 +9,40 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 pub(crate) struct ChangeRequest {
     /// The edits by document name: at least one. Together they are one change.
     pub(crate) edits: BTreeMap<Arc<str>, DocumentEdit>,
-    /// The name of the one configuration document that the operator changes. `None` if a whole directory is applied; the unchanged
-    /// documents of a directory need no permission and pass every check of the expected revision.
+    /// The name of the one configuration document that the operator changes. `None` if a whole
+    /// directory is applied; the unchanged documents of a directory need no permission and pass
+    /// every check of the expected revision.
     pub(crate) named: Option<Arc<str>>,
-    /// The configuration documents of an applied directory that are left out of `edits` because they are served already.
+    /// The configuration documents of an applied directory that are left out of `edits` because
+    /// they are served already.
     pub(crate) unchanged: Vec<Arc<str>>,
-    /// Whether all configuration documents of an applied directory are served already. `edits` then still has one of them, only so that
-    /// there is a change to report on.
+    /// Whether all configuration documents of an applied directory are served already. `edits` then
+    /// still has one of them, only so that there is a change to report on.
     pub(crate) is_served_already: bool,
     pub(crate) author: Arc<str>,
     pub(crate) message: String,
     /// Patterns of the documents that the operator may change; `None` for all.
     pub(crate) confinement: Option<Arc<[Arc<str>]>>,
     pub(crate) allow_open: bool,
-    /// Whether the change passes its trial on live traffic even if it refuses more requests than was predicted.
+    /// Whether the change passes its trial on live traffic even if it refuses more requests than
+    /// was predicted.
     pub(crate) accepts_refusals: bool,
     pub(crate) without_trial: bool,
-    /// The cluster members that the operator has chosen to skip: the configuration change proceeds without their acceptance.
+    /// The cluster members that the operator has chosen to skip: the configuration change proceeds
+    /// without their acceptance.
     pub(crate) skip: Vec<String>,
-    /// Whether the change is a rollback. That is for emergencies, so members that crash or are too old do not stop it.
+    /// Whether the change is a rollback. That is for emergencies, so members that crash or are too
+    /// old do not stop it.
     pub(crate) is_rollback: bool,
     pub(crate) dry_run: bool,
-    /// Whether the dry run should also predict how the configuration change would treat recent requests.
+    /// Whether the dry run should also predict how the configuration change would treat recent
+    /// requests.
     pub(crate) impact: bool,
-    /// Whether the configuration document replaces all of the node's configuration files, in a dry run at a node that is configured by
-    /// files.
+    /// Whether the configuration document replaces all of the node's configuration files, in a dry
+    /// run at a node that is configured by files.
     pub(crate) replaces_files: bool,
-    /// Whether this is the dry run of an operator who may not apply the configuration change, and so must not learn the values that it
-    /// refers to.
+    /// Whether this is the dry run of an operator who may not apply the configuration change, and
+    /// so must not learn the values that it refers to.
     pub(crate) is_of_viewer: bool,
 }
 
@@ -48,7 +54,8 @@ pub(crate) struct DocumentEdit {
 }
 
 impl ChangeRequest {
-    /// Adds an edit of a configuration document to the change request, and records that document as the one that the operator has named.
+    /// Adds an edit of a configuration document to the change request, and records that document as
+    /// the one that the operator has named.
     pub(crate) fn of(
         mut self,
         document: &str,
@@ -82,7 +89,8 @@ impl ChangeRequest {
 pub(crate) enum Expectation {
     #[default]
     Any,
-    /// The configuration document must be at exactly this revision. `None` expects a document that has never been served.
+    /// The configuration document must be at exactly this revision. `None` expects a document that
+    /// has never been served.
     Revision(Option<BlobId>),
     /// The operator expects a revision of the configuration document that is no longer served.
     Replaced,
@@ -92,7 +100,8 @@ pub(crate) enum Expectation {
 #[derive(Clone, Debug)]
 pub(crate) enum ChangeError {
     Invalid(Vec<ConfigProblem>),
-    /// The configuration document is valid by itself, but other documents need what the change removes.
+    /// The configuration document is valid by itself, but other documents need what the change
+    /// removes.
     InUse(Vec<ConfigProblem>),
     Opens(Vec<Arc<str>>),
     Confined(String),
@@ -101,7 +110,8 @@ pub(crate) enum ChangeError {
     Outdated(Arc<str>),
     Concurrent(String),
     TakenBack(MemberNote),
-    /// The trial was rolled back because of refusals that were not predicted, and that the operator can accept.
+    /// The trial was rolled back because of refusals that were not predicted, and that the operator
+    /// can accept.
     UnexpectedRefusals(MemberNote),
     Members(Vec<MemberNote>),
     NotWritten(String),

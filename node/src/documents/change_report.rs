@@ -1,4 +1,5 @@
-//! Reports what a proposed configuration change alters: as a whole, and for each configuration document.
+//! Reports what a proposed configuration change alters: as a whole, and for each configuration
+//! document.
 
 use super::{ChangeRequest, draft::Draft, reports::draft_problems};
 use api::documents::{ChangeReport, DocumentOutcome};
@@ -10,7 +11,8 @@ use std::{
 
 type Parts<'g> = Vec<(&'g str, &'g SourceLocation)>;
 
-/// Two accessors for one kind of configured resource, such as routes: its changes in a diff, and its instances in a configuration.
+/// Two accessors for one kind of configured resource, such as routes: its changes in a diff, and
+/// its instances in a configuration.
 type Kind = (
     fn(&mut ConfigDiff) -> &mut ResourceChanges,
     for<'g> fn(&'g GatewayConfig) -> Parts<'g>,
@@ -163,8 +165,8 @@ impl Draft {
         }
     }
 
-    /// Splits the diff of a proposed change by configuration document. A resource, such as a route, that has moved counts for the document
-    /// that has it now.
+    /// Splits the diff of a proposed change by configuration document. A resource, such as a route,
+    /// that has moved counts for the document that has it now.
     fn diffs_by_document(&self) -> BTreeMap<&str, ConfigDiff> {
         let mut whole = self.diff.clone();
         let mut all = BTreeMap::<&str, ConfigDiff>::new();

@@ -1,5 +1,5 @@
-//! Merges the stored configuration changes into a list of configuration documents, and assembles such a list into a gateway configuration.
-//! Every call may block.
+//! Merges the stored configuration changes into a list of configuration documents, and assembles
+//! such a list into a gateway configuration. Every call may block.
 
 use super::lock;
 use cluster::documents::{
@@ -17,18 +17,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a configuration that was assembled for a change may be reused. The time is short because its secrets may change.
+/// How long a configuration that was assembled for a change may be reused. The time is short
+/// because its secrets may change.
 pub(super) const ASSEMBLED_FRESH: Duration = Duration::from_secs(5);
 
-/// How many assembled configurations are cached. Changes overlap: one is stored while the next is evaluated, and a member in a canary trial
-/// serves both.
+/// How many assembled configurations are cached. Changes overlap: one is stored while the next is
+/// evaluated, and a member in a canary trial serves both.
 const ASSEMBLED_KEPT: usize = 3;
 
-/// The prefix of the codes of configuration errors within one value or TOML table, which no other configuration document can cause.
+/// The prefix of the codes of configuration errors within one value or TOML table, which no other
+/// configuration document can cause.
 const WITHIN_A_DOCUMENT: &str = "E1";
 
-/// A function that returns the path of the node's own configuration file, and a source with that file as it was loaded and the node's
-/// secrets.
+/// A function that returns the path of the node's own configuration file, and a source with that
+/// file as it was loaded and the node's secrets.
 pub(crate) type OwnSource =
     Box<dyn Fn(&GatewayConfig) -> Option<(PathBuf, Box<dyn ConfigSource>)> + Send + Sync>;
 
@@ -36,20 +38,24 @@ pub(crate) struct Composer {
     pub(super) library: Arc<Library>,
     own_source: OwnSource,
     assembler: Mutex<DocumentAssembler>,
-    /// The last merged version of the cluster's configuration, with the generation of the document store that it was made from. Locked
-    /// during a merge.
+    /// The last merged version of the cluster's configuration, with the generation of the document
+    /// store that it was made from. Locked during a merge.
     current: Mutex<Option<(u64, Arc<Version>)>>,
-    /// A cache of recently assembled configurations, each with its documents' contents and its time of assembly, the latest first.
+    /// A cache of recently assembled configurations, each with its documents' contents and its time
+    /// of assembly, the latest first.
     assembled: Mutex<Vec<(Contents, Instant, Assembled)>>,
-    /// The last input that passed validation when configuration changes were merged. It is cached because the changes in a canary trial are
-    /// merged again at every refresh of the served configuration.
+    /// The last input that passed validation when configuration changes were merged. It is cached
+    /// because the changes in a canary trial are merged again at every refresh of the served
+    /// configuration.
     fitting: Mutex<Option<Addition>>,
-    /// For each configuration document written by a restricted operator, the name patterns of the documents that the operator may change.
-    /// Cached with the configuration version that they were computed for.
+    /// For each configuration document written by a restricted operator, the name patterns of the
+    /// documents that the operator may change. Cached with the configuration version that they were
+    /// computed for.
     confinements: Mutex<(Merged, Arc<Confinements>)>,
 }
 
-/// Builds gateway configurations from configuration documents. It keeps its last input, because the next one is nearly the same.
+/// Builds gateway configurations from configuration documents. It keeps its last input, because the
+/// next one is nearly the same.
 #[derive(Default)]
 struct DocumentAssembler {
     assembler: Assembler,
@@ -58,14 +64,16 @@ struct DocumentAssembler {
     documents: Vec<Document>,
 }
 
-/// The key of a cached validation: the contents of the configuration documents, and the ids of the changes added to them.
+/// The key of a cached validation: the contents of the configuration documents, and the ids of the
+/// changes added to them.
 #[derive(PartialEq, Eq)]
 struct Addition {
     before: Contents,
     changes: Vec<BlobId>,
 }
 
-/// One version of the cluster's configuration: the documents that result from merging its changes, with their contents.
+/// One version of the cluster's configuration: the documents that result from merging its changes,
+/// with their contents.
 #[derive(Debug)]
 pub(crate) struct Version {
     /// The hash of the list of documents that make up this version of the configuration.
@@ -88,7 +96,8 @@ pub(crate) enum Unusable {
 }
 
 impl Unusable {
-    /// Returns the name of the configuration document with the first error, if no error lies in one of the `changed` documents.
+    /// Returns the name of the configuration document with the first error, if no error lies in one
+    /// of the `changed` documents.
     pub(super) fn other_document(&self, changed: &[Arc<str>]) -> Option<&str> {
         let Self::Problems(problems) = self else {
             return None;
@@ -105,7 +114,8 @@ impl Unusable {
         }
     }
 
-    /// Summarises in one line why the configuration documents cannot be assembled, using the first error.
+    /// Summarises in one line why the configuration documents cannot be assembled, using the first
+    /// error.
     pub(crate) fn summary(&self) -> String {
         match self {
             Self::Other(why) => why.clone(),
@@ -144,8 +154,8 @@ impl Composer {
         current.insert((generation, version)).1.clone()
     }
 
-    /// Returns the configuration version that would result if these proposed changes were stored, too. One that would displace a stored
-    /// change is left out.
+    /// Returns the configuration version that would result if these proposed changes were stored,
+    /// too. One that would displace a stored change is left out.
     pub(super) fn with_drafts(&self, drafts: &[Change], now: Instant) -> Arc<Version> {
         let current = self.current(now);
         let keeps_stored = |version: &Arc<Version>| {
@@ -179,8 +189,8 @@ impl Composer {
             .unwrap_or_else(|| current.clone())
     }
 
-    /// Merges configuration changes into one version of the cluster's configuration. A `similar` version makes this faster, and does not
-    /// affect the result.
+    /// Merges configuration changes into one version of the cluster's configuration. A `similar`
+    /// version makes this faster, and does not affect the result.
     fn merge(&self, heads: Heads, similar: Option<&Version>, now: Instant) -> Arc<Version> {
         let list = heads
             .latest()
@@ -198,7 +208,8 @@ impl Composer {
         Arc::new(self.version(merged, similar, now))
     }
 
-    /// Returns the configuration version for a list of configuration documents that was served earlier.
+    /// Returns the configuration version for a list of configuration documents that was served
+    /// earlier.
     pub(super) fn earlier(&self, list: DocumentList, now: Instant) -> Arc<Version> {
         Arc::new(self.version(Merged::of_list(list), None, now))
     }
@@ -220,8 +231,8 @@ impl Composer {
         }
     }
 
-    /// Checks that changes are still valid together with configuration documents that their authors had not seen. The result does not
-    /// depend on the node.
+    /// Checks that changes are still valid together with configuration documents that their authors
+    /// had not seen. The result does not depend on the node.
     fn fits(
         &self,
         before: &Contents,
@@ -247,7 +258,8 @@ impl Composer {
     ) -> Result<(), String> {
         let after = match self.check(after, &[]) {
             Ok(after) => after.gateway,
-            // A later release has written it. This node holds, rather than serve something else than the others.
+            // A later release has written it. This node holds, rather than serve something else
+            // than the others.
             Err(Unusable::Problems(problems))
                 if problems
                     .iter()
@@ -289,7 +301,8 @@ impl Composer {
         }
     }
 
-    /// Validates configuration documents against each other, without this node's local configuration file and secrets.
+    /// Validates configuration documents against each other, without this node's local
+    /// configuration file and secrets.
     pub(super) fn check(
         &self,
         contents: &Contents,
@@ -300,8 +313,8 @@ impl Composer {
         })?)
     }
 
-    /// Combines the configuration documents with the node's local configuration file, from which `own` was read. Without `fallbacks`, each
-    /// document has to be usable as it is.
+    /// Combines the configuration documents with the node's local configuration file, from which
+    /// `own` was read. Without `fallbacks`, each document has to be usable as it is.
     pub(super) fn assemble(
         &self,
         own: &GatewayConfig,
@@ -331,8 +344,8 @@ impl Composer {
         }
     }
 
-    /// Returns the configuration documents that the node holds back because it cannot serve another document that was changed together with
-    /// them, each with the reason.
+    /// Returns the configuration documents that the node holds back because it cannot serve another
+    /// document that was changed together with them, each with the reason.
     fn rest_of_held_sets(
         &self,
         gateway: &GatewayConfig,
@@ -404,8 +417,9 @@ impl Composer {
         .unwrap_or(false)
     }
 
-    /// For each configuration document written by a restricted operator, returns the name patterns of the documents that the operator may
-    /// change. A document whose revision has not arrived yet counts as restricted to itself.
+    /// For each configuration document written by a restricted operator, returns the name patterns
+    /// of the documents that the operator may change. A document whose revision has not arrived yet
+    /// counts as restricted to itself.
     pub(super) fn confinements(&self, version: &Version) -> Arc<Confinements> {
         let merged = &version.merged;
         let patterns = |name: &Arc<str>| {
@@ -435,8 +449,9 @@ impl Composer {
         all.clone()
     }
 
-    /// If the node serves outdated configuration documents, returns the access restrictions that the `current` ones add. With
-    /// `reads_current` false, it does not parse the current documents, because the node may crash on them.
+    /// If the node serves outdated configuration documents, returns the access restrictions that
+    /// the `current` ones add. With `reads_current` false, it does not parse the current documents,
+    /// because the node may crash on them.
     pub(super) fn newer_protection(
         &self,
         served: &GatewayConfig,
@@ -477,8 +492,8 @@ impl Composer {
         ))
     }
 
-    /// Builds a configuration like [`Composer::assemble`], with the node's local file as it is served, but reuses a recent result: a change
-    /// is checked, prepared and served within moments.
+    /// Builds a configuration like [`Composer::assemble`], with the node's local file as it is
+    /// served, but reuses a recent result: a change is checked, prepared and served within moments.
     pub(super) fn assemble_once(
         &self,
         contents: &Contents,
@@ -514,7 +529,8 @@ impl Composer {
         Ok(assembled)
     }
 
-    /// Drops the cached configurations, which frees the memory of proposed ones and makes the next assembly read secrets again.
+    /// Drops the cached configurations, which frees the memory of proposed ones and makes the next
+    /// assembly read secrets again.
     pub(super) fn forget_assembled(&self) {
         let _earlier = std::mem::take(&mut *lock(&self.assembled));
     }

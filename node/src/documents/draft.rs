@@ -1,5 +1,5 @@
-//! Validates a proposed change together with all other configuration documents, and creates its revisions without storing them. Calls may
-//! block.
+//! Validates a proposed change together with all other configuration documents, and creates its
+//! revisions without storing them. Calls may block.
 
 use super::{
     ChangeError, ChangeRequest, Documents, Expectation,
@@ -14,8 +14,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 const DOCUMENTS_MAX: usize = 10_000;
 
-/// The most names of configuration documents in a cluster, including those of removed documents. Removed names are remembered so that a
-/// node that was down cannot bring their documents back.
+/// The most names of configuration documents in a cluster, including those of removed documents.
+/// Removed names are remembered so that a node that was down cannot bring their documents back.
 const NAMES_MAX: usize = 50_000;
 
 #[derive(Clone)]
@@ -29,12 +29,14 @@ pub(super) struct Draft {
     pub(super) warnings: Vec<ConfigProblem>,
     /// Whether the configuration documents already have the proposed contents.
     pub(super) is_same: bool,
-    /// Why the author of the configuration change is not shown its predicted effect on recent requests. `None` if that may be shown.
+    /// Why the author of the configuration change is not shown its predicted effect on recent
+    /// requests. `None` if that may be shown.
     pub(super) unjudged: Option<String>,
 }
 
 impl Draft {
-    /// Whether the proposed change has to be stored: it alters a document, or it ends a conflict between revisions.
+    /// Whether the proposed change has to be stored: it alters a document, or it ends a conflict
+    /// between revisions.
     pub(super) fn is_needed(&self) -> bool {
         !self.is_same
             || self
@@ -52,9 +54,9 @@ impl From<LibraryFull> for ChangeError {
 }
 
 impl Documents {
-    /// Reduces a request to change configuration documents to its real edits: ignores differences in line ends, and leaves out a
-    /// directory's documents that are served as they are. Refuses a directory that changes a document for which the operator has no
-    /// permission.
+    /// Reduces a request to change configuration documents to its real edits: ignores differences
+    /// in line ends, and leaves out a directory's documents that are served as they are. Refuses a
+    /// directory that changes a document for which the operator has no permission.
     pub(super) fn narrowed(
         &self,
         mut request: ChangeRequest,
@@ -191,8 +193,8 @@ impl Documents {
         })
     }
 
-    /// Returns the contents of all configuration documents after the change. Checks the expected revisions, and adds the new contents to
-    /// the node's document store.
+    /// Returns the contents of all configuration documents after the change. Checks the expected
+    /// revisions, and adds the new contents to the node's document store.
     fn contents_after(
         &self,
         request: &ChangeRequest,
@@ -282,7 +284,8 @@ impl Documents {
         Ok(Change::new(revisions, &base.merged, &self.library, now)?)
     }
 
-    /// Refuses a change that adds a problem which is only a warning in stored documents, because an earlier release accepted it.
+    /// Refuses a change that adds a problem which is only a warning in stored documents, because an
+    /// earlier release accepted it.
     fn check_new_warnings(
         &self,
         request: &ChangeRequest,
@@ -310,8 +313,9 @@ impl Documents {
         }
     }
 
-    /// For a rollback that undoes a document's last change, returns the configuration from before that change. `None` unless that change
-    /// was made by the operator who rolls back, or by an operator who is restricted to certain documents.
+    /// For a rollback that undoes a document's last change, returns the configuration from before
+    /// that change. `None` unless that change was made by the operator who rolls back, or by an
+    /// operator who is restricted to certain documents.
     fn before_own_change(
         &self,
         request: &ChangeRequest,
@@ -363,7 +367,8 @@ impl Documents {
         Some(self.composer.check(&contents, &[]).ok()?.gateway)
     }
 
-    /// Assembles the configurations before and after a proposed change, both in the same way so that they can be compared.
+    /// Assembles the configurations before and after a proposed change, both in the same way so
+    /// that they can be compared.
     fn old_and_new(
         &self,
         request: &ChangeRequest,
@@ -391,7 +396,8 @@ impl Documents {
                     } {
                         return Ok((served, new));
                     }
-                    // Loading what the node has crashed with would keep a rollback from ever passing.
+                    // Loading what the node has crashed with would keep a rollback from ever
+                    // passing.
                     let has_crashed = self
                         .serving
                         .state()

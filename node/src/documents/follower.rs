@@ -1,5 +1,5 @@
-//! The task that follows the cluster's configuration changes: fetches the contents that replicated records refer to, makes the node serve
-//! the result, and stores it.
+//! The task that follows the cluster's configuration changes: fetches the contents that replicated
+//! records refer to, makes the node serve the result, and stores it.
 
 use super::{ConfigurationHost, Documents, composer::ASSEMBLED_FRESH};
 use actors::runtime::background_task::BackgroundTask;
@@ -24,8 +24,8 @@ const FETCH_AGAIN_MIN: Duration = Duration::from_millis(100);
 /// The longest wait until configuration blobs that no peer had are requested again.
 const FETCH_AGAIN_MAX: Duration = Duration::from_secs(5);
 
-/// How many of the latest configuration changes are tried when fetching the list of configuration documents, in case no peer has the newest
-/// list.
+/// How many of the latest configuration changes are tried when fetching the list of configuration
+/// documents, in case no peer has the newest list.
 const LISTS_TRIED: usize = 3;
 
 pub(crate) struct Follower(pub(crate) Arc<Documents>);
@@ -52,8 +52,9 @@ impl BackgroundTask for Follower {
 }
 
 impl Documents {
-    /// Connects the document store to the running node, and logs it if the node has started with an older configuration than the cluster's.
-    /// Call it once the node serves its first configuration.
+    /// Connects the document store to the running node, and logs it if the node has started with an
+    /// older configuration than the cluster's. Call it once the node serves its first
+    /// configuration.
     pub(crate) async fn start(self: &Arc<Self>, host: Weak<dyn ConfigurationHost>) {
         let _ = self.host.set(host);
         let (hold, served) = {
@@ -88,7 +89,8 @@ impl Documents {
         }
     }
 
-    /// Returns the replicated records of configuration changes that this node has not yet added to its library of documents.
+    /// Returns the replicated records of configuration changes that this node has not yet added to
+    /// its library of documents.
     pub(super) fn pending_changes(&self) -> Vec<ChangeRecord> {
         self.node.records.unfollowed_changes(|it| {
             self.library
@@ -96,8 +98,8 @@ impl Documents {
         })
     }
 
-    /// Fetches the contents of configuration changes from peers, and adds the changes to the node's document store. `pending` has the
-    /// latest first.
+    /// Fetches the contents of configuration changes from peers, and adds the changes to the node's
+    /// document store. `pending` has the latest first.
     async fn fetch_changes(self: &Arc<Self>, pending: &[ChangeRecord]) {
         let ids: Vec<BlobId> = pending.iter().map(|change| change.revision).collect();
         let latest = self
@@ -185,8 +187,8 @@ impl Documents {
         stored
     }
 
-    /// Frees the cached configurations that were built for configuration changes once they are stale, because each has a routing table of
-    /// its own.
+    /// Frees the cached configurations that were built for configuration changes once they are
+    /// stale, because each has a routing table of its own.
     async fn free_after_changes(&self) {
         let mut attempts = self.serving.attempts.subscribe();
         while attempts.changed().await.is_ok() {
@@ -238,8 +240,8 @@ impl Documents {
         }
     }
 
-    /// Rewrites the replicated records that announce the configuration changes made through this node, if those records are missing because
-    /// the file that stores them was lost.
+    /// Rewrites the replicated records that announce the configuration changes made through this
+    /// node, if those records are missing because the file that stores them was lost.
     async fn announce_own_changes(self: &Arc<Self>) {
         let own = self.library.with_heads(|heads| {
             heads

@@ -1,4 +1,5 @@
-//! Jobs that this node runs for another member and that may outlast the timeout of a call between nodes. The member polls for the result.
+//! Jobs that this node runs for another member and that may outlast the timeout of a call between
+//! nodes. The member polls for the result.
 
 use super::lock;
 use serde_json::Value;
@@ -9,14 +10,16 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How long one call between nodes waits for the result of a job, such as loading a proposed configuration.
+/// How long one call between nodes waits for the result of a job, such as loading a proposed
+/// configuration.
 pub(super) const CALL_WAIT: Duration = Duration::from_secs(1);
 
-/// How long the result of a job, such as loading a proposed configuration, is kept for the member that has asked for it.
+/// How long the result of a job, such as loading a proposed configuration, is kept for the member
+/// that has asked for it.
 const UNCLAIMED_KEPT: Duration = Duration::from_secs(60);
 
-/// How long a job's result is kept after it was sent to the requesting member, if there is room. The reply may have been lost with the
-/// connection.
+/// How long a job's result is kept after it was sent to the requesting member, if there is room.
+/// The reply may have been lost with the connection.
 const ANSWERED_KEPT: Duration = Duration::from_secs(5);
 
 const JOBS_MAX: usize = 256;

@@ -1,4 +1,5 @@
-//! Reports how many messages a configuration change would leave undelivered, in queues that it removes, renames or gives another `type`.
+//! Reports how many messages a configuration change would leave undelivered, in queues that it
+//! removes, renames or gives another `type`.
 
 use super::Documents;
 use config::{QueueConfig, QueueStore};
@@ -9,8 +10,8 @@ use data_plane::{
 use std::sync::Arc;
 
 impl Documents {
-    /// Describes the messages that would be left in these queues, in a sentence for each that may have some. `is_for_cluster` counts the
-    /// disks of all members, not only this node's.
+    /// Describes the messages that would be left in these queues, in a sentence for each that may
+    /// have some. `is_for_cluster` counts the disks of all members, not only this node's.
     pub(crate) async fn left_behind(
         &self,
         queues: &[Arc<QueueConfig>],
@@ -61,7 +62,8 @@ impl Documents {
         sentences
     }
 
-    /// Counts a queue's waiting messages and dead letters on disks, and says whether all could be counted.
+    /// Counts a queue's waiting messages and dead letters on disks, and says whether all could be
+    /// counted.
     async fn count_on_disks(&self, queue: &str, is_for_cluster: bool) -> (u64, u64, bool) {
         let order = QueueCommand::new(queue, QueueAction::Count);
         let mut pages = vec![Ok(self.node.queues.carry_out(order.clone()).await)];

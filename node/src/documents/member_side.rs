@@ -1,5 +1,6 @@
-//! What a member does for the node that coordinates a configuration change: it predicts the change's effect on recent requests, checks that
-//! it can load the change, or serves it as a canary.
+//! What a member does for the node that coordinates a configuration change: it predicts the
+//! change's effect on recent requests, checks that it can load the change, or serves it as a
+//! canary.
 
 use super::{
     Documents,
@@ -41,11 +42,12 @@ use std::{
 
 pub(super) const CALL_PAGE: &str = "call";
 
-/// The lease of the canary trial of a configuration change: the trial ends by itself if the node that runs it is silent for this long.
+/// The lease of the canary trial of a configuration change: the trial ends by itself if the node
+/// that runs it is silent for this long.
 pub(super) const LEASE: Duration = Duration::from_secs(5);
 
-/// The reason that a member gives for not serving a configuration change that has lost a conflict with another one. Members of
-/// earlier releases send and compare this text, so it cannot change.
+/// The reason that a member gives for not serving a configuration change that has lost a conflict
+/// with another one. Members of earlier releases send and compare this text, so it cannot change.
 pub(super) const OVERTAKEN: &str = "another change has replaced it";
 
 /// The most configuration documents in canary trials that a member names in its status.
@@ -54,13 +56,14 @@ const TRIALS_NAMED: usize = 100;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECTS_AT_ONCE: usize = 64;
 
-/// A call to a member from the node that coordinates a configuration change. Each reply is a `Result` of JSON or an error message.
+/// A call to a member from the node that coordinates a configuration change. Each reply is a
+/// `Result` of JSON or an error message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Call {
     Status,
-    /// Starts a job at the member, such as loading a proposed configuration. The reply is `{"done": …}`, or `{"transferring": …}`
-    /// while the job is running.
+    /// Starts a job at the member, such as loading a proposed configuration. The reply is
+    /// `{"done": …}`, or `{"transferring": …}` while the job is running.
     Start {
         job: u64,
         task: Task,
@@ -70,7 +73,8 @@ pub(super) enum Call {
     Continue {
         job: u64,
     },
-    /// Asks for the member's response counters ([`Observation`]), and renews the lease of a canary trial if one is named.
+    /// Asks for the member's response counters ([`Observation`]), and renews the lease of a canary
+    /// trial if one is named.
     Observe {
         trial: Option<BlobId>,
     },
@@ -80,7 +84,8 @@ pub(super) enum Call {
     EndTrial {
         trial: BlobId,
     },
-    /// Waits a moment until the member has processed a stored configuration change. The reply is an [`Uptake`].
+    /// Waits a moment until the member has processed a stored configuration change. The reply is an
+    /// [`Uptake`].
     Await {
         change: ChangeRecord,
     },
@@ -100,12 +105,14 @@ pub(super) struct MemberStatus {
     /// Whether the member serves the cluster's configuration documents, and not its local files.
     pub(super) follows: bool,
     pub(super) revision: String,
-    /// Why the member still serves its whole previous configuration, or else why it cannot serve the first configuration document in
-    /// `held`.
+    /// Why the member still serves its whole previous configuration, or else why it cannot serve
+    /// the first configuration document in `held`.
     pub(super) hold: Option<String>,
-    /// The configuration documents that the member cannot serve as they are stored. Empty while it keeps its whole previous configuration.
+    /// The configuration documents that the member cannot serve as they are stored. Empty while it
+    /// keeps its whole previous configuration.
     pub(super) held: Vec<HeldNote>,
-    /// Whether the member should serve the cluster's configuration documents but has no configuration, not even an earlier one.
+    /// Whether the member should serve the cluster's configuration documents but has no
+    /// configuration, not even an earlier one.
     pub(super) serves_nothing: bool,
     pub(super) disk: Option<String>,
     /// The names of the proposed configuration changes that the member is trying on live traffic.
@@ -114,8 +121,9 @@ pub(super) struct MemberStatus {
     pub(super) fetching: usize,
     pub(super) is_ready: bool,
     pub(super) connections: usize,
-    /// Whether the member runs 0.4.0 or later. Earlier releases do not say which response statuses are certain when they predict a
-    /// configuration change's effect, and bans caused by their canary trials remain after the trial.
+    /// Whether the member runs 0.4.0 or later. Earlier releases do not say which response statuses
+    /// are certain when they predict a configuration change's effect, and bans caused by their
+    /// canary trials remain after the trial.
     pub(super) knows_sets: bool,
 }
 
@@ -123,14 +131,14 @@ pub(super) struct MemberStatus {
 #[serde(default)]
 pub(super) struct Observation {
     pub(super) answers: AnswerCounts,
-    /// The part of the response counts in `answers` that dates from canary trials of earlier configuration changes, for routes that had
-    /// errors then.
+    /// The part of the response counts in `answers` that dates from canary trials of earlier
+    /// configuration changes, for routes that had errors then.
     pub(super) in_trials: AnswerCounts,
     pub(super) panics: u64,
     /// The number of responses, by route, for which the cache has asked no endpoint.
     pub(super) hits: BTreeMap<String, u64>,
-    /// The routes that the configuration change on trial affects. Only a member that serves the change fills this and the following fields;
-    /// see [`TrialWatch`].
+    /// The routes that the configuration change on trial affects. Only a member that serves the
+    /// change fills this and the following fields; see [`TrialWatch`].
     pub(super) changed_routes: BTreeSet<String>,
     pub(super) waiting: Vec<WaitingEndpoint>,
     pub(super) earlier_failures: BTreeMap<String, u64>,
@@ -271,8 +279,9 @@ impl Documents {
         }
     }
 
-    /// Returns whether this node serves a configuration change. First waits for any change that this node is making to the same document,
-    /// which may have passed its checks before this one arrived.
+    /// Returns whether this node serves a configuration change. First waits for any change that
+    /// this node is making to the same document, which may have passed its checks before this one
+    /// arrived.
     async fn uptake_beside_own_changes(self: &Arc<Self>, change: ChangeRecord) -> Uptake {
         let is_changing = super::lock(&self.changing).contains_key(&change.document);
         if is_changing
@@ -371,7 +380,8 @@ impl Documents {
                  or that of {from}"
             ));
         }
-        // A node that has crashed with the current documents loads them again only when it chooses to.
+        // A node that has crashed with the current documents loads them again only when it chooses
+        // to.
         let has_crashed = self
             .serving
             .state()
@@ -405,8 +415,9 @@ impl Documents {
         result
     }
 
-    /// Assembles the configuration that this node would serve with a proposed change, on top of the configuration documents against which
-    /// the change was validated. Documents that the change does not touch may be held back if the node cannot serve them.
+    /// Assembles the configuration that this node would serve with a proposed change, on top of the
+    /// configuration documents against which the change was validated. Documents that the change
+    /// does not touch may be held back if the node cannot serve them.
     async fn draft_gateway(
         self: &Arc<Self>,
         change: &Change,
@@ -436,8 +447,9 @@ impl Documents {
             })
     }
 
-    /// Builds the configuration with which a change's effect on recent requests is predicted. If the node is holding back documents that it
-    /// cannot serve, it also prepares the configuration as for serving, because only that finds all such documents.
+    /// Builds the configuration with which a change's effect on recent requests is predicted. If
+    /// the node is holding back documents that it cannot serve, it also prepares the configuration
+    /// as for serving, because only that finds all such documents.
     async fn impact_gateway(
         self: &Arc<Self>,
         change: &Change,
@@ -472,8 +484,9 @@ impl Documents {
         }
     }
 
-    /// Starts serving a configuration change as a canary. Returns the response counters ([`Observation`]) from before, or `{"refused": …}`
-    /// for an endpoint that accepts no connection.
+    /// Starts serving a configuration change as a canary. Returns the response counters
+    /// ([`Observation`]) from before, or `{"refused": …}` for an endpoint that accepts no
+    /// connection.
     async fn begin_trial(self: &Arc<Self>, change: Change) -> JobResult {
         let id = change.lead().id;
         let draft = self.prepare(&change).await?;
@@ -511,7 +524,8 @@ impl Documents {
         Ok(json!(before))
     }
 
-    /// Adds the responses given during canary trials to `answers_in_trials`. Call it when the node serves no proposed configuration change.
+    /// Adds the responses given during canary trials to `answers_in_trials`. Call it when the node
+    /// serves no proposed configuration change.
     pub(super) fn note_answers_of_trials(&self) {
         let Some(before) = self.serving.state().answers_before_trial.take() else {
             return;
@@ -522,7 +536,8 @@ impl Documents {
         in_trials.retain(|route, answers| answers.has_errors() && now.contains_key(route));
     }
 
-    /// Stops serving a configuration change that was being tried. Returns whether there was such a trial.
+    /// Stops serving a configuration change that was being tried. Returns whether there was such a
+    /// trial.
     async fn end_trial(self: &Arc<Self>, trial: BlobId) -> bool {
         let ended = self.serving.state().trials.remove(&trial).is_some();
         self.refresh().await;
@@ -573,8 +588,8 @@ impl Documents {
         Ok(())
     }
 
-    /// Connects to the endpoints that a proposed configuration newly uses, and describes the first group of endpoints in which none accepts
-    /// a connection.
+    /// Connects to the endpoints that a proposed configuration newly uses, and describes the first
+    /// group of endpoints in which none accepts a connection.
     async fn first_dead_endpoint(self: &Arc<Self>, draft: Arc<GatewayConfig>) -> Option<String> {
         let next = draft.clone();
         let groups = self

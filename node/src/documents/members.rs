@@ -1,4 +1,5 @@
-//! Asks members, this node among them, about their configuration, and has them evaluate, prepare or try a proposed change.
+//! Asks members, this node among them, about their configuration, and has them evaluate, prepare or
+//! try a proposed change.
 
 use super::{
     Documents,
@@ -21,10 +22,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node that is called by an unknown member waits for gossip to list that member.
 const GOSSIP_WAIT: Duration = Duration::from_secs(3);
 
-/// How long a member may take to load a proposed configuration, after the last progress of its transfer.
+/// How long a member may take to load a proposed configuration, after the last progress of its
+/// transfer.
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long progress of a transfer extends that time. It is enough for the largest document on the slowest line that works.
+/// How long progress of a transfer extends that time. It is enough for the largest document on the
+/// slowest line that works.
 const TRANSFER_MAX: Duration = Duration::from_secs(2 * 60 * 60);
 
 #[derive(Clone, Debug)]
@@ -44,14 +47,16 @@ pub(super) struct Participant {
     pub(super) status: MemberStatus,
 }
 
-/// The name of a cluster member, and a sentence about it for the report of a change, such as why it was skipped.
+/// The name of a cluster member, and a sentence about it for the report of a change, such as why it
+/// was skipped.
 pub(crate) type MemberNote = (Arc<str>, String);
 
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The members that have reported the state of their configuration. This node is the last.
     pub(super) present: Vec<Participant>,
-    /// The members that have reported their status, but that the operator has excluded from the configuration change.
+    /// The members that have reported their status, but that the operator has excluded from the
+    /// configuration change.
     pub(super) skipped: Vec<Participant>,
     pub(super) away: Vec<MemberNote>,
     /// The members whose shoal release is too old to support configuration documents.
@@ -86,7 +91,8 @@ impl CallError {
     }
 }
 
-/// The predicted effect of a configuration change on the recent requests of all members, and the members that could not report theirs.
+/// The predicted effect of a configuration change on the recent requests of all members, and the
+/// members that could not report theirs.
 #[derive(Default)]
 pub(super) struct Impact {
     pub(super) report: ImpactReport,
@@ -151,7 +157,8 @@ impl Documents {
             .collect()
     }
 
-    /// Waits up to `GOSSIP_WAIT` until gossip lists `member`. A node that has just joined may be called by a member that it cannot ask yet.
+    /// Waits up to `GOSSIP_WAIT` until gossip lists `member`. A node that has just joined may be
+    /// called by a member that it cannot ask yet.
     pub(super) async fn wait_until_known(&self, member: &str) {
         let ends = self.world.now() + GOSSIP_WAIT;
         let is_known = || {
@@ -205,7 +212,8 @@ impl Documents {
         serde_json::from_value(reply.map_err(CallError::Refused)?).map_err(unreadable)
     }
 
-    /// Has a member evaluate, try or prepare a configuration revision that this node has, and waits for the result.
+    /// Has a member evaluate, try or prepare a configuration revision that this node has, and waits
+    /// for the result.
     pub(super) async fn run_task(
         self: &Arc<Self>,
         member: &str,
@@ -249,8 +257,8 @@ impl Documents {
         )))
     }
 
-    /// Runs a task for a proposed configuration at all members. Loading the configuration may crash a node, so the first member does it
-    /// alone, and the others only if it still answers.
+    /// Runs a task for a proposed configuration at all members. Loading the configuration may crash
+    /// a node, so the first member does it alone, and the others only if it still answers.
     pub(super) async fn run_everywhere(
         self: &Arc<Self>,
         members: &[Participant],
@@ -296,7 +304,8 @@ impl Documents {
         impact
     }
 
-    /// Whether the members that serve lack as many changes as this node. The only node that had their contents may be lost.
+    /// Whether the members that serve lack as many changes as this node. The only node that had
+    /// their contents may be lost.
     pub(crate) async fn is_as_current_as_others(self: &Arc<Self>) -> bool {
         let survey = self.survey().await;
         let fewest = survey
@@ -308,8 +317,8 @@ impl Documents {
         fewest.is_some_and(|fewest| fewest >= self.pending_changes().len())
     }
 
-    /// Asks all members for the state of their configuration. Those that answer are sorted so that the first is the best one to try a
-    /// change on.
+    /// Asks all members for the state of their configuration. Those that answer are sorted so that
+    /// the first is the best one to try a change on.
     pub(super) async fn survey(self: &Arc<Self>) -> Survey {
         let region = self.gateway().node.region.clone();
         let ask = |member: OtherMember| async move {

@@ -1,4 +1,5 @@
-//! Refuses a change that gives a message queue's name to another configuration document while this member has messages under that name.
+//! Refuses a change that gives a message queue's name to another configuration document while this
+//! member has messages under that name.
 
 use super::Documents;
 use config::{GatewayConfig, QueueStore, is_among};

@@ -1,4 +1,5 @@
-//! Builds the admin API's reports on configuration documents, their history and their conflicts. Calls that are not `async` may block.
+//! Builds the admin API's reports on configuration documents, their history and their conflicts.
+//! Calls that are not `async` may block.
 
 use super::{
     ChangeRequest, Documents,
@@ -30,10 +31,12 @@ use std::{
 /// The most configuration errors or warnings in one admin API reply.
 const PROBLEMS_MAX: usize = 100;
 
-/// The size limit of the text diff for a directory of configuration documents. Once it is reached, further documents are left out.
+/// The size limit of the text diff for a directory of configuration documents. Once it is reached,
+/// further documents are left out.
 const TEXT_DIFF_MAX: usize = 256 << 10;
 
-/// Describes a revision of a configuration document in one line: its id, its author and node, and its message.
+/// Describes a revision of a configuration document in one line: its id, its author and node, and
+/// its message.
 pub(super) fn describe(head: &Head) -> String {
     let revision = &head.revision;
     let removed = if revision.content.is_none() {
@@ -55,7 +58,8 @@ pub(super) fn describe(head: &Head) -> String {
     )
 }
 
-/// Describes a member that cannot serve the current configuration, as the rest of a sentence that begins with the member's name.
+/// Describes a member that cannot serve the current configuration, as the rest of a sentence that
+/// begins with the member's name.
 pub(crate) fn hold_sentence(serves_nothing: bool, why: &str) -> String {
     let what = if serves_nothing {
         "serves no route, because it has no configuration"
@@ -89,7 +93,8 @@ pub(super) fn member_report(member: &Participant) -> MemberDocuments {
     }
 }
 
-/// Converts a proposed configuration's errors for the admin API, or its warnings if there is no error.
+/// Converts a proposed configuration's errors for the admin API, or its warnings if there is no
+/// error.
 pub(crate) fn draft_problems(problems: &[ConfigProblem]) -> Vec<DraftProblem> {
     let has_errors = problems.iter().any(ConfigProblem::is_error);
     let shown = problems
@@ -171,7 +176,8 @@ impl Documents {
         self.composer.current(self.world.now())
     }
 
-    /// Lists up to `count` of the cluster's configuration documents, sorted by name and starting after the name `after`.
+    /// Lists up to `count` of the cluster's configuration documents, sorted by name and starting
+    /// after the name `after`.
     pub(crate) fn list(&self, after: Option<&str>, count: usize) -> Vec<(String, ListedDocument)> {
         let current = self.current();
         let gateway = self.gateway();
@@ -266,7 +272,8 @@ impl Documents {
         })
     }
 
-    /// Returns the revisions of one document or of all, the latest first, each with its pagination key.
+    /// Returns the revisions of one document or of all, the latest first, each with its pagination
+    /// key.
     pub(crate) fn history(
         &self,
         document: Option<&str>,
@@ -370,8 +377,8 @@ impl Documents {
         }
     }
 
-    /// Updates the metrics about configuration documents. A node that serves only files, in a cluster without documents, has none of these
-    /// series.
+    /// Updates the metrics about configuration documents. A node that serves only files, in a
+    /// cluster without documents, has none of these series.
     pub(crate) fn update_metrics(&self) {
         let (seen, is_held) = {
             let state = self.serving.state();
@@ -439,7 +446,8 @@ impl Documents {
         (!request.replaces_files).then_some(text)
     }
 
-    /// What a revision has changed, as a unified diff. `None` if it or the revision before it is no longer kept.
+    /// What a revision has changed, as a unified diff. `None` if it or the revision before it is no
+    /// longer kept.
     pub(crate) fn revision_diff(&self, head: &Head) -> Option<String> {
         let content = |head: &Head| {
             head.revision.content.map_or(Some(None), |content| {
@@ -459,7 +467,8 @@ impl Documents {
     }
 }
 
-/// Returns a unified diff of two contents of a document. In the headings, `directory` precedes each path, and `sides` labels the two.
+/// Returns a unified diff of two contents of a document. In the headings, `directory` precedes each
+/// path, and `sides` labels the two.
 fn content_diff(
     before: Option<&Arc<DocumentContent>>,
     after: Option<&Arc<DocumentContent>>,
@@ -499,7 +508,8 @@ fn content_diff(
 }
 
 fn file_diff(path: &str, old: &[u8], new: &[u8], [before, after]: [&str; 2]) -> String {
-    /// The most differing lines that are shown. The comparison takes time in proportion to all lines times the differing ones.
+    /// The most differing lines that are shown. The comparison takes time in proportion to all
+    /// lines times the differing ones.
     const DIFFERING_MAX: usize = 2_000;
     let (Ok(old), Ok(new)) = (std::str::from_utf8(old), std::str::from_utf8(new)) else {
         return format!("{path} differs\n");

@@ -1,6 +1,7 @@
-//! Makes the node serve the current configuration documents, plus the proposed changes that are in a canary trial on this node. If a
-//! document cannot be served, only that document is held back (`held.rs`). If that does not help, the node keeps its whole previous
-//! configuration and reports why. This state is called a hold.
+//! Makes the node serve the current configuration documents, plus the proposed changes that are in
+//! a canary trial on this node. If a document cannot be served, only that document is held back
+//! (`held.rs`). If that does not help, the node keeps its whole previous configuration and reports
+//! why. This state is called a hold.
 
 mod first;
 mod held;
@@ -26,13 +27,16 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-/// How soon a configuration that could not be served is tried again: a missing secret may have come.
+/// How soon a configuration that could not be served is tried again: a missing secret may have
+/// come.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// After a slow attempt to serve a configuration, the next waits this many times as long as the attempt took.
+/// After a slow attempt to serve a configuration, the next waits this many times as long as the
+/// attempt took.
 const RETRY_FACTOR: u32 = 20;
 
-/// How long serving a configuration change waits for the state that detects crash loops to be written to the disk.
+/// How long serving a configuration change waits for the state that detects crash loops to be
+/// written to the disk.
 const DISK_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -47,31 +51,36 @@ pub(crate) struct Serving {
 
 #[derive(Default)]
 pub(super) struct ServingState {
-    /// The version of the cluster's configuration that is being served, except for any documents that the node cannot serve. `None` if the
-    /// node serves its own files, or nothing yet.
+    /// The version of the cluster's configuration that is being served, except for any documents
+    /// that the node cannot serve. `None` if the node serves its own files, or nothing yet.
     pub(super) served: Option<Arc<Version>>,
-    /// The latest stored version of the configuration that the node has processed, without changes on trial.
+    /// The latest stored version of the configuration that the node has processed, without changes
+    /// on trial.
     pub(super) seen: Option<Arc<Version>>,
     pub(super) hold: Option<Hold>,
     /// When the node next retries the configuration documents that it could not serve.
     retry_held_at: Option<Instant>,
     /// The configuration documents that the node cannot serve and has already logged as such.
     reported: Vec<HeldNote>,
-    /// The served configuration revision and the id of the version that should be served, if they differ and their access restrictions have
-    /// been compared.
+    /// The served configuration revision and the id of the version that should be served, if they
+    /// differ and their access restrictions have been compared.
     compared: Option<(Revision, BlobId)>,
-    /// The access restrictions of configuration documents that are newer than the served ones, as found at the node's start. Kept until the
-    /// first configuration snapshot has them.
+    /// The access restrictions of configuration documents that are newer than the served ones, as
+    /// found at the node's start. Kept until the first configuration snapshot has them.
     pub(super) first_protection: Option<Arc<NewerProtection>>,
-    /// The id of the list of configuration documents that the guard against crash loops has recorded as being served.
+    /// The id of the list of configuration documents that the guard against crash loops has
+    /// recorded as being served.
     guarded: Option<BlobId>,
-    /// The configuration changes that the node is trying on live traffic, each with the time at which its trial expires unless renewed.
+    /// The configuration changes that the node is trying on live traffic, each with the time at
+    /// which its trial expires unless renewed.
     pub(super) trials: BTreeMap<BlobId, (Change, Instant)>,
-    /// The monitor of changed routes and endpoints for each change in `trials` that is being served.
+    /// The monitor of changed routes and endpoints for each change in `trials` that is being
+    /// served.
     pub(super) watches: BTreeMap<BlobId, Arc<TrialWatch>>,
     /// The node's response counts from when it began to serve configuration changes on trial.
     pub(super) answers_before_trial: Option<AnswerCounts>,
-    /// The counts of the responses that the node gave during earlier trials of configuration changes.
+    /// The counts of the responses that the node gave during earlier trials of configuration
+    /// changes.
     pub(super) answers_in_trials: AnswerCounts,
 }
 
@@ -86,16 +95,18 @@ pub(super) struct Hold {
 enum HoldCause {
     /// The list of configuration documents with this id cannot be served.
     Unusable(BlobId),
-    /// The node has crashed with the configuration documents in `suspects`. Each is listed with its content at the time, or `None` if it
-    /// was absent.
+    /// The node has crashed with the configuration documents in `suspects`. Each is listed with its
+    /// content at the time, or `None` if it was absent.
     Crashes {
         suspects: Vec<(Arc<str>, Option<BlobId>)>,
-        /// Whether the node still reads the current configuration documents, without their files, to learn their access restrictions.
+        /// Whether the node still reads the current configuration documents, without their files,
+        /// to learn their access restrictions.
         reads_current: bool,
     },
 }
 
-/// A reload of the node's local configuration file, during which changes of the cluster's configuration documents have to wait.
+/// A reload of the node's local configuration file, during which changes of the cluster's
+/// configuration documents have to wait.
 pub(crate) struct OwnReload<'d> {
     pub(crate) gateway: Arc<GatewayConfig>,
     /// The configuration from the node's local file alone, without the cluster's documents.
@@ -144,7 +155,8 @@ impl Serving {
         lock(&self.state)
     }
 
-    /// Returns when [`Documents::refresh`] is next due: when a trial expires, or a configuration that could not be served is tried again.
+    /// Returns when [`Documents::refresh`] is next due: when a trial expires, or a configuration
+    /// that could not be served is tried again.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let state = self.state();
         state
@@ -163,7 +175,8 @@ impl Serving {
 }
 
 impl Documents {
-    /// Brings the served configuration up to date with the stored changes and those in a canary trial.
+    /// Brings the served configuration up to date with the stored changes and those in a canary
+    /// trial.
     pub(super) async fn refresh(self: &Arc<Self>) {
         let _turn = self.serving.turn.lock().await;
         let (current, wanted) = self.wanted().await;
@@ -179,8 +192,8 @@ impl Documents {
         self.serving.attempts.send_replace(());
     }
 
-    /// Tells the served snapshot which documents restricted operators have written, because that limits what their routes may purge from
-    /// the cache.
+    /// Tells the served snapshot which documents restricted operators have written, because that
+    /// limits what their routes may purge from the cache.
     async fn follow_confinements(self: &Arc<Self>) {
         let snapshot = self.node.snapshot.load_full();
         let served = self.serving.state().served.clone();
@@ -192,8 +205,8 @@ impl Documents {
         }
     }
 
-    /// Returns the stored version of the configuration, and that version with the changes still in a canary trial. Drops trials that are
-    /// over.
+    /// Returns the stored version of the configuration, and that version with the changes still in
+    /// a canary trial. Drops trials that are over.
     async fn wanted(self: &Arc<Self>) -> (Arc<Version>, Arc<Version>) {
         let now = self.world.now();
         let drafts: Vec<Change> = {
@@ -240,7 +253,8 @@ impl Documents {
             )
         };
         if wanted.merged.heads.latest().is_none() {
-            // The first change of a cluster has failed its trial. Otherwise the node has lost its changes, and keeps what it serves.
+            // The first change of a cluster has failed its trial. Otherwise the node has lost its
+            // changes, and keeps what it serves.
             if served
                 .as_ref()
                 .is_none_or(|served| served.merged.heads.latest().is_none())
@@ -291,8 +305,8 @@ impl Documents {
             (!self.gateway().held.is_empty()).then(|| state.retry_held_at.unwrap_or(next));
     }
 
-    /// Assembles and serves a version of the configuration, and returns what has changed. `None` for a retry in which the same documents
-    /// still cannot be served.
+    /// Assembles and serves a version of the configuration, and returns what has changed. `None`
+    /// for a retry in which the same documents still cannot be served.
     async fn load(
         self: &Arc<Self>,
         version: &Arc<Version>,
@@ -316,7 +330,8 @@ impl Documents {
         }
     }
 
-    /// Assembles the configuration that this node would serve from these documents, on another thread.
+    /// Assembles the configuration that this node would serve from these documents, on another
+    /// thread.
     pub(super) async fn assemble_served(
         self: &Arc<Self>,
         contents: &Contents,
@@ -336,7 +351,8 @@ impl Documents {
         Ok(self.offload(assemble).await?.gateway)
     }
 
-    /// Records that the node now serves this version of the configuration, and updates its readiness and its guard against crash loops.
+    /// Records that the node now serves this version of the configuration, and updates its
+    /// readiness and its guard against crash loops.
     fn settle(&self, version: Arc<Version>, is_trial: bool) {
         let id = version.id;
         let now = self.world.now();
@@ -399,19 +415,21 @@ impl Documents {
         );
     }
 
-    /// Updates the state that detects crash loops caused by a configuration, and writes it to the disk. It waits at most `DISK_WAIT`, so
-    /// that a bad disk blocks no change.
+    /// Updates the state that detects crash loops caused by a configuration, and writes it to the
+    /// disk. It waits at most `DISK_WAIT`, so that a bad disk blocks no change.
     pub(super) async fn note(self: &Arc<Self>, change: impl FnOnce(&mut CrashGuard)) {
         self.library.guard(change);
         let _ = tokio::time::timeout(DISK_WAIT, self.store()).await;
     }
 
-    /// Suspends the crash guard, so that the node's end does not count as a crash. Call it when the node has drained.
+    /// Suspends the crash guard, so that the node's end does not count as a crash. Call it when the
+    /// node has drained.
     pub(crate) async fn stop(self: &Arc<Self>) {
         self.note(CrashGuard::suspend).await;
     }
 
-    /// Returns the served configuration if it is made of exactly these document contents, none held back, and no switch is under way.
+    /// Returns the served configuration if it is made of exactly these document contents, none held
+    /// back, and no switch is under way.
     pub(super) fn served_gateway(&self, contents: &Contents) -> Option<Arc<GatewayConfig>> {
         let _turn = self.serving.turn.try_lock().ok()?;
         self.serving
@@ -432,7 +450,8 @@ impl Documents {
             .set_awaits_configuration(self.is_source() && serves_nothing);
     }
 
-    /// Waits until the node has processed all configuration changes that its replicated records announce.
+    /// Waits until the node has processed all configuration changes that its replicated records
+    /// announce.
     pub(crate) async fn until_current(&self) {
         let has_seen = |seen: &Version| {
             self.node.records.with_document_records(|records| {
@@ -502,8 +521,9 @@ impl Documents {
         );
     }
 
-    /// Begins a reload of the node's local configuration file, and adds the cluster's configuration documents if the file asks for them. If
-    /// the latest documents cannot be served with the new file, the node keeps the documents that it is serving.
+    /// Begins a reload of the node's local configuration file, and adds the cluster's configuration
+    /// documents if the file asks for them. If the latest documents cannot be served with the new
+    /// file, the node keeps the documents that it is serving.
     pub(crate) async fn begin_reload(
         self: &Arc<Self>,
         own: GatewayConfig,
@@ -512,7 +532,8 @@ impl Documents {
         let own = Arc::new(own);
         self.composer.forget_assembled();
         let served = self.gateway();
-        // The admin API keeps the providers' names from its start, and with documents the same name would mean one of `main`.
+        // The admin API keeps the providers' names from its start, and with documents the same name
+        // would mean one of `main`.
         if own.config.source != served.config.source && self.has_operator_rules {
             return Err(Unusable::Other(
                 "with [[admin.operators]], a change of `source` in [config] needs a restart".into(),
@@ -550,8 +571,8 @@ impl Documents {
         assembled.map(|()| reload)
     }
 
-    /// After a reload has failed on a configuration document, assembles the configuration again without the failed part. Returns whether
-    /// there is a new configuration to try.
+    /// After a reload has failed on a configuration document, assembles the configuration again
+    /// without the failed part. Returns whether there is a new configuration to try.
     pub(crate) async fn retry_reload(
         self: &Arc<Self>,
         reload: &mut OwnReload<'_>,
@@ -560,8 +581,9 @@ impl Documents {
         reload.unprepared.note(error, &[]) && self.add_documents(reload).await.is_ok()
     }
 
-    /// Combines the cluster's configuration documents with the reloaded local file. A document whose secret has gone is kept. If the new
-    /// file would make a document's routes refuse requests, that is an error of the file.
+    /// Combines the cluster's configuration documents with the reloaded local file. A document
+    /// whose secret has gone is kept. If the new file would make a document's routes refuse
+    /// requests, that is an error of the file.
     async fn add_documents(self: &Arc<Self>, reload: &mut OwnReload<'_>) -> Result<(), Unusable> {
         let Some(version) = reload.version.clone() else {
             return Ok(());

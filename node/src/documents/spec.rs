@@ -1,5 +1,5 @@
-//! Converts between the JSON form of one route, service or limit, which has the keys of the configuration file, and a configuration
-//! document that defines only that resource.
+//! Converts between the JSON form of one route, service or limit, which has the keys of the
+//! configuration file, and a configuration document that defines only that resource.
 
 use super::Documents;
 use api::documents::ServedConfigPart;
@@ -17,17 +17,20 @@ pub(crate) enum PartKind {
 }
 
 impl PartKind {
-    /// Returns the name of the TOML table for this kind of resource in a configuration file, such as `route`.
+    /// Returns the name of the TOML table for this kind of resource in a configuration file, such
+    /// as `route`.
     pub(crate) fn word(self) -> &'static str {
         self.into()
     }
 
-    /// Returns the name of the configuration document that a PUT of a route, service or limit creates: `KIND/NAME`.
+    /// Returns the name of the configuration document that a PUT of a route, service or limit
+    /// creates: `KIND/NAME`.
     pub(crate) fn document(self, name: &str) -> String {
         format!("{}/{name}", self.word())
     }
 
-    /// Reads the route, service or limit that is defined at `place` from its configuration document, as JSON.
+    /// Reads the route, service or limit that is defined at `place` from its configuration
+    /// document, as JSON.
     pub(crate) fn spec(
         self,
         name: &str,
@@ -67,8 +70,8 @@ impl PartKind {
             .map(|route| json!(route.into_inner()))
     }
 
-    /// Builds a configuration document with only this route, service or limit. `Err` says why `spec` is not valid as TOML; its keys are
-    /// checked with the other documents.
+    /// Builds a configuration document with only this route, service or limit. `Err` says why
+    /// `spec` is not valid as TOML; its keys are checked with the other documents.
     pub(crate) fn content(
         self,
         name: &str,
@@ -99,7 +102,8 @@ impl PartKind {
     }
 }
 
-/// Removes `null` members from objects at any depth. Clients that are generated from a schema send `null` for what is not set.
+/// Removes `null` members from objects at any depth. Clients that are generated from a schema send
+/// `null` for what is not set.
 fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(members) => {

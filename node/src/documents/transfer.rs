@@ -1,8 +1,10 @@
 //! Transfers blobs, the content-addressed data of configuration documents, between cluster members.
 //!
-//! A request is `OFFSET:HASH,HASH,…`; the offset is for the first blob. The reply has, for each blob that the member holds, its hash, its
-//! length, the length of the piece that follows, and that piece. Only the last piece may be a part of its blob. The requesting
-//! node chooses the size of replies by the speed of the line, and continues an interrupted blob where it stopped, at any member.
+//! A request is `OFFSET:HASH,HASH,…`; the offset is for the first blob. The reply has, for each
+//! blob that the member holds, its hash, its length, the length of the piece that follows, and that
+//! piece. Only the last piece may be a part of its blob. The requesting node chooses the size of
+//! replies by the speed of the line, and continues an interrupted blob where it stopped, at any
+//! member.
 
 mod partial_blobs;
 
@@ -26,20 +28,22 @@ pub(super) const BLOBS_PAGE: &str = "blobs";
 
 const ASKED_MAX: usize = 200;
 
-/// The size limit of a blob fetched from a peer: enough for the files of a configuration document and their names.
+/// The size limit of a blob fetched from a peer: enough for the files of a configuration document
+/// and their names.
 const BLOB_MAX: usize = config::DOCUMENT_MAX + (4 << 20);
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A member that has sent a part of what was asked for is given up after this time without a further part.
+/// A member that has sent a part of what was asked for is given up after this time without a
+/// further part.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The most members that are asked for one missing blob of configuration data.
 const SOURCES_MAX: usize = 5;
 
-/// The depth of references between configuration blobs: a revision refers to its content and its document list, the list to its parts, and
-/// those to the other documents' contents.
+/// The depth of references between configuration blobs: a revision refers to its content and its
+/// document list, the list to its parts, and those to the other documents' contents.
 const LEVELS: usize = 4;
 
 struct Piece {
@@ -48,7 +52,8 @@ struct Piece {
     bytes: Bytes,
 }
 
-/// Builds the reply to a member's request for blobs of configuration data. `None` for a request that is not valid.
+/// Builds the reply to a member's request for blobs of configuration data. `None` for a request
+/// that is not valid.
 pub(super) fn blobs_page(library: &Library, query: &str, reply_max: usize) -> Option<Bytes> {
     let (offset, ids) = query.split_once(':')?;
     let mut offset: usize = offset.parse().ok()?;
@@ -86,7 +91,8 @@ fn next_piece(reply: &mut Bytes) -> Option<Piece> {
 }
 
 impl Documents {
-    /// Fetches the missing blobs of these configuration revisions from other members, from `author` first.
+    /// Fetches the missing blobs of these configuration revisions from other members, from `author`
+    /// first.
     pub(super) async fn fetch_revisions(
         self: &Arc<Self>,
         revisions: &[BlobId],
@@ -112,7 +118,8 @@ impl Documents {
         Err("it could not fetch the change from any member, or has no room for it".into())
     }
 
-    /// Fetches blobs of configuration data from other members, from `author` first. Returns how many have arrived.
+    /// Fetches blobs of configuration data from other members, from `author` first. Returns how
+    /// many have arrived.
     pub(super) async fn fetch_blobs(self: &Arc<Self>, ids: &[BlobId], author: &str) -> usize {
         let mut sources: Vec<OtherMember> = self
             .other_members()
@@ -135,8 +142,8 @@ impl Documents {
         ids.len() - missing.len()
     }
 
-    /// Fetches blobs of configuration data from one member into the node's document store. `None` if the member does not answer, or sends
-    /// something else.
+    /// Fetches blobs of configuration data from one member into the node's document store. `None`
+    /// if the member does not answer, or sends something else.
     async fn fetch_from(self: &Arc<Self>, member: &OtherMember, mut ids: &[BlobId]) -> Option<()> {
         let mut pace = TransferPace::default();
         let mut last_reply = None;
@@ -201,7 +208,8 @@ impl Documents {
         Some(())
     }
 
-    /// Whether a member is worth another request after one has failed: it is alive, and a transfer has recently made progress.
+    /// Whether a member is worth another request after one has failed: it is alive, and a transfer
+    /// has recently made progress.
     pub(super) fn may_still_answer(&self, member: &str, progress: Option<Instant>) -> bool {
         progress.is_some_and(|at| self.world.now() < at + STALLED_AFTER)
             && self

@@ -1,5 +1,5 @@
-//! Runs a canary trial of a draft configuration: some members serve it and are compared with the others, and then the draft is withdrawn.
-//! `verdict.rs` decides whether the trial has failed.
+//! Runs a canary trial of a draft configuration: some members serve it and are compared with the
+//! others, and then the draft is withdrawn. `verdict.rs` decides whether the trial has failed.
 
 use super::{
     ChangeError, Documents,
@@ -24,7 +24,8 @@ use tokio::time::sleep;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most times that a stage of a canary trial asks members for their response counters, however long it is.
+/// The most times that a stage of a canary trial asks members for their response counters, however
+/// long it is.
 const LOOKS_MAX: u32 = 120;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,15 +53,18 @@ type Watched = (Arc<str>, Observation);
 struct Look {
     /// The number of requests that were answered with the configuration change on trial.
     requests: u64,
-    /// The number of requests in the canary trial that the response cache has answered alone. They say nothing about endpoints.
+    /// The number of requests in the canary trial that the response cache has answered alone. They
+    /// say nothing about endpoints.
     hits: u64,
     refusals: u64,
-    /// The number of the canary trial's requests to changed routes, without cache hits. `None` if the changed routes are not known.
+    /// The number of the canary trial's requests to changed routes, without cache hits. `None` if
+    /// the changed routes are not known.
     changed_requests: Option<u64>,
-    /// The member outside the canary trial with the most requests to the changed routes, if it has enough of them to be a better canary.
-    /// This node is chosen only if no other member qualifies.
+    /// The member outside the canary trial with the most requests to the changed routes, if it has
+    /// enough of them to be a better canary. This node is chosen only if no other member qualifies.
     busiest: Option<Arc<str>>,
-    /// The endpoints with unanswered requests, for each member that serves the configuration change as a canary.
+    /// The endpoints with unanswered requests, for each member that serves the configuration change
+    /// as a canary.
     waiting: Vec<Vec<WaitingEndpoint>>,
 }
 
@@ -76,8 +80,8 @@ impl Trial {
         }
     }
 
-    /// Runs all stages of the canary trial of a configuration change. Does nothing if no stage is configured, or no member serves
-    /// configuration documents.
+    /// Runs all stages of the canary trial of a configuration change. Does nothing if no stage is
+    /// configured, or no member serves configuration documents.
     pub(super) async fn run(&mut self, survey: &Survey) -> Result<(), ChangeError> {
         let stages = self.documents.gateway().config.trial.clone();
         let following: Vec<Participant> = survey
@@ -110,7 +114,8 @@ impl Trial {
         }
         let mut better = None;
         for stage in &stages {
-            // This node should outlive the trial, so it is tried only if it is alone or has the requests.
+            // This node should outlive the trial, so it is tried only if it is alone or has the
+            // requests.
             let is_in_region = |member: &Participant| {
                 member.region == first.region && member.name != self.documents.name
             };
@@ -338,7 +343,8 @@ impl Trial {
         .await
     }
 
-    /// Keeps the canary trial from expiring while `work` runs, by renewing its lease at the members that serve the change.
+    /// Keeps the canary trial from expiring while `work` runs, by renewing its lease at the members
+    /// that serve the change.
     pub(super) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
         let renew = async {
             loop {
@@ -359,8 +365,8 @@ impl Trial {
         }
     }
 
-    /// Tells the members to end the canary trial of the configuration change, and waits until they have rolled it back. A member that is
-    /// not reached ends the trial when its lease expires.
+    /// Tells the members to end the canary trial of the configuration change, and waits until they
+    /// have rolled it back. A member that is not reached ends the trial when its lease expires.
     pub(super) async fn take_back(&self) {
         let members = super::lock(&self.members).clone();
         let end_at = |name: Arc<str>| async move {
@@ -392,7 +398,8 @@ impl Trial {
         self.stages.clone()
     }
 
-    /// Returns what the proposed configuration would do with the members' recent requests. `None` if its canary trial has not run.
+    /// Returns what the proposed configuration would do with the members' recent requests. `None`
+    /// if its canary trial has not run.
     pub(super) fn impact(&self, survey: &Survey) -> Option<DraftImpact> {
         self.impact.as_ref().map(|impact| impact.shown(survey))
     }
@@ -422,7 +429,8 @@ fn taken_back(member: &Arc<str>, error: &CallError) -> ChangeError {
     ChangeError::TakenBack((member.clone(), error.sentence()))
 }
 
-/// Repeats the call that ends a member's canary trial while the reply is `null`, which means that the member is still rolling back.
+/// Repeats the call that ends a member's canary trial while the reply is `null`, which means that
+/// the member is still rolling back.
 async fn until_rolled_back<F: Future<Output = Result<Value, CallError>>>(
     mut end_trial: impl FnMut() -> F,
 ) {

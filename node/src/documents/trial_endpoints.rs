@@ -1,4 +1,5 @@
-//! Decides which endpoints have to accept a connection before a proposed configuration gets requests in a canary trial.
+//! Decides which endpoints have to accept a connection before a proposed configuration gets
+//! requests in a canary trial.
 
 use config::{Endpoint, GatewayConfig, Route, ServiceConfig, ServiceName};
 use std::{
@@ -6,9 +7,9 @@ use std::{
     sync::Arc,
 };
 
-/// Returns groups of endpoints to probe; in each group, one endpoint has to accept a connection. There is a group for each endpoint that
-/// gets requests for the first time, and for each service already in use that a route starts to use. A route's services include those of
-/// its processors.
+/// Returns groups of endpoints to probe; in each group, one endpoint has to accept a connection.
+/// There is a group for each endpoint that gets requests for the first time, and for each service
+/// already in use that a route starts to use. A route's services include those of its processors.
 pub(super) fn endpoints_to_try(
     served: &GatewayConfig,
     draft: &GatewayConfig,

@@ -1,5 +1,5 @@
-//! What a member records when it begins a canary trial, so that it can tell what the configuration change has caused from what was under
-//! way before.
+//! What a member records when it begins a canary trial, so that it can tell what the configuration
+//! change has caused from what was under way before.
 
 use super::{trial_endpoints::used_services, verdict::SERVICE_PREFIX};
 use config::{GatewayConfig, Route, ServiceName};
@@ -16,14 +16,16 @@ use std::{
     sync::Arc,
 };
 
-/// The most changed routes that a member reports for a trial. With more, all routes count as changed.
+/// The most changed routes that a member reports for a trial. With more, all routes count as
+/// changed.
 const CHANGED_ROUTES_MAX: usize = 1_000;
 
 pub(super) struct TrialWatch {
     served: Arc<GatewayConfig>,
     /// The services that routes used before the configuration change on trial.
     used: BTreeSet<ServiceName>,
-    /// The routes that the proposed configuration adds or changes, or whose service it adds or changes.
+    /// The routes that the proposed configuration adds or changes, or whose service it adds or
+    /// changes.
     changed_routes: BTreeSet<String>,
     /// Queues that are new or changed, or whose service is changed.
     changed_queues: BTreeSet<String>,
@@ -33,8 +35,8 @@ pub(super) struct TrialWatch {
 }
 
 impl TrialWatch {
-    /// Records what a proposed configuration changes, and the state of its endpoints. Call it right before it is served as a canary.
-    /// Blocks.
+    /// Records what a proposed configuration changes, and the state of its endpoints. Call it right
+    /// before it is served as a canary. Blocks.
     pub(super) fn begin(served: &Snapshot, draft: &GatewayConfig, upstreams: &Upstreams) -> Self {
         let diff = config::diff(served.gateway.without_objects(), draft);
         let changed_services: BTreeSet<&str> =
@@ -87,8 +89,9 @@ impl TrialWatch {
         }
     }
 
-    /// Whether the proposed configuration changes this message queue. A canary trial judges only such queues: each node has its own
-    /// messages, so another queue may well begin to fail on this node alone.
+    /// Whether the proposed configuration changes this message queue. A canary trial judges only
+    /// such queues: each node has its own messages, so another queue may well begin to fail on this
+    /// node alone.
     pub(super) fn changes_queue(&self, name: &str) -> bool {
         self.changed_queues.contains(name)
     }
@@ -98,8 +101,8 @@ impl TrialWatch {
         self.services.contains(service)
     }
 
-    /// Returns the ids of the routes that the configuration in the canary trial changes. Empty if there are none, or more than
-    /// `CHANGED_ROUTES_MAX`.
+    /// Returns the ids of the routes that the configuration in the canary trial changes. Empty if
+    /// there are none, or more than `CHANGED_ROUTES_MAX`.
     pub(super) fn changed_routes(&self) -> BTreeSet<String> {
         if self.changed_routes.len() > CHANGED_ROUTES_MAX {
             BTreeSet::new()
@@ -112,9 +115,9 @@ impl TrialWatch {
         self.endpoints.waiting(draft)
     }
 
-    /// Returns, by route, how many 5xx responses may belong to requests that began before a change's canary trial. Failures are counted by
-    /// service, so each route is credited with all failures of its services, and with those of any service whose routes are no longer
-    /// known.
+    /// Returns, by route, how many 5xx responses may belong to requests that began before a
+    /// change's canary trial. Failures are counted by service, so each route is credited with all
+    /// failures of its services, and with those of any service whose routes are no longer known.
     pub(super) fn earlier_failures(
         &self,
         draft: &Snapshot,

@@ -1,7 +1,7 @@
 //! Formats the differences between two strings as a unified diff.
 //!
-//! `similar::TextDiff` does the same, but selects its algorithm at run time, so all algorithms are linked, which adds a megabyte to the
-//! binary.
+//! `similar::TextDiff` does the same, but selects its algorithm at run time, so all algorithms are
+//! linked, which adds a megabyte to the binary.
 
 use similar::{
     DiffTag, DiffableStr as _,

@@ -1,4 +1,5 @@
-//! Judges the canary trial of a configuration change: whether errors have risen, and whether requests hang.
+//! Judges the canary trial of a configuration change: whether errors have risen, and whether
+//! requests hang.
 
 use data_plane::{
     live::endpoint_watch::WaitingEndpoint,
@@ -9,43 +10,49 @@ use data_plane::{
 };
 use std::{ops::RangeInclusive, time::Duration};
 
-/// The fewest requests needed to judge the canary trial of a configuration change. With fewer, a trial that has found no fault is reported
-/// as not judged.
+/// The fewest requests needed to judge the canary trial of a configuration change. With fewer, a
+/// trial that has found no fault is reported as not judged.
 pub(super) const REQUESTS_MIN: u64 = 20;
 
-/// The prefix that turns a message queue's name into the id under which its deliveries are counted beside routes. No route id has a colon.
+/// The prefix that turns a message queue's name into the id under which its deliveries are counted
+/// beside routes. No route id has a colon.
 pub(super) const QUEUE_PREFIX: &str = "queue:";
 
-/// The prefix of the id under which the requests to a service are counted that have a fallback behind it. Their routes count them, too.
+/// The prefix of the id under which the requests to a service are counted that have a fallback
+/// behind it. Their routes count them, too.
 pub(super) const SERVICE_PREFIX: &str = "service:";
 
-/// The fewest errors that can count as a rise of the error rate in the canary trial of a configuration change.
+/// The fewest errors that can count as a rise of the error rate in the canary trial of a
+/// configuration change.
 const ERRORS_MIN: u64 = 5;
 
 /// The smallest rise of an error rate that fails the canary trial of a configuration change.
 const RISE_MIN: f64 = 0.02;
 
-/// By how many standard deviations an error rate has to rise to fail a canary trial. It is high because every route is judged twice a
-/// second.
+/// By how many standard deviations an error rate has to rise to fail a canary trial. It is high
+/// because every route is judged twice a second.
 const CLEAR: f64 = 4.5;
 
-/// The tolerance that a canary trial adds to a predicted error rate, as a fraction of that rate or of one minus it, whichever is smaller.
-/// The prediction comes from other traffic than the trial's.
+/// The tolerance that a canary trial adds to a predicted error rate, as a fraction of that rate or
+/// of one minus it, whichever is smaller. The prediction comes from other traffic than the trial's.
 const FORETOLD_MARGIN: f64 = 0.5;
 
-/// The significance level for failing a canary trial because a new endpoint has answered no request. The trial fails if the probability
-/// that the service's usual latency explains the silence is at most this.
+/// The significance level for failing a canary trial because a new endpoint has answered no
+/// request. The trial fails if the probability that the service's usual latency explains the
+/// silence is at most this.
 const BY_CHANCE_MAX: f64 = 0.001;
 
 struct ErrorClass {
     name: &'static str,
     statuses: &'static [RangeInclusive<u16>],
     count: fn(&RouteAnswers) -> u64,
-    /// Whether a canary trial counts this class of error statuses on a route without earlier requests to compare with. A new route may
-    /// rightly refuse requests or answer 404. Even if this is false, the class counts where the change's predicted effect could not rule it
-    /// out, as on a route that takes requests from other routes.
+    /// Whether a canary trial counts this class of error statuses on a route without earlier
+    /// requests to compare with. A new route may rightly refuse requests or answer 404. Even if
+    /// this is false, the class counts where the change's predicted effect could not rule it out,
+    /// as on a route that takes requests from other routes.
     counts_on_new_routes: bool,
-    /// Whether these statuses are refusals, such as 401 or 429. An operator can declare that more refusals must not fail a canary trial.
+    /// Whether these statuses are refusals, such as 401 or 429. An operator can declare that more
+    /// refusals must not fail a canary trial.
     is_refusal: bool,
 }
 
@@ -90,9 +97,11 @@ const CLASSES: [ErrorClass; 5] = [
 /// How often a configuration change is predicted to cause certain statuses, on one route or on all.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Forecast {
-    /// The share of requests that the proposed configuration is known to answer with these statuses.
+    /// The share of requests that the proposed configuration is known to answer with these
+    /// statuses.
     pub(super) share: f64,
-    /// Whether a part of the configuration change whose effect could not be predicted may cause these response statuses.
+    /// Whether a part of the configuration change whose effect could not be predicted may cause
+    /// these response statuses.
     pub(super) is_doubted: bool,
 }
 
@@ -100,15 +109,16 @@ pub(super) struct Forecast {
 pub(super) struct Evidence {
     /// The counts of the responses given with the configuration change on trial.
     tried: AnswerCounts,
-    /// The response counts of the members that serve the configuration change as canaries, from before they began to.
+    /// The response counts of the members that serve the configuration change as canaries, from
+    /// before they began to.
     earlier: AnswerCounts,
     /// The response counts, during the trial, of members that do not serve the change.
     others: AnswerCounts,
 }
 
 impl Evidence {
-    /// Adds a member's response counts from the canary trial. `earlier_failures` says how many 5xx responses of a route may belong to
-    /// requests that began before the trial.
+    /// Adds a member's response counts from the canary trial. `earlier_failures` says how many 5xx
+    /// responses of a route may belong to requests that began before the trial.
     pub(super) fn add_tried(
         &mut self,
         before: &AnswerCounts,
@@ -127,8 +137,9 @@ impl Evidence {
         add_growth(&mut self.tried, &AnswerCounts::new(), &tried);
     }
 
-    /// Adds a member's response counts from before the canary trial, as a baseline. It subtracts the responses of earlier trials
-    /// (`in_trials`), because their errors would raise the baseline and let a broken change pass at a later attempt.
+    /// Adds a member's response counts from before the canary trial, as a baseline. It subtracts
+    /// the responses of earlier trials (`in_trials`), because their errors would raise the baseline
+    /// and let a broken change pass at a later attempt.
     pub(super) fn add_earlier(&mut self, before: &AnswerCounts, in_trials: &AnswerCounts) {
         add_growth(&mut self.earlier, in_trials, before);
     }
@@ -177,8 +188,9 @@ impl Share {
         self.0 as f64 / self.1.max(1) as f64
     }
 
-    /// Whether this error rate clearly exceeds the baseline `usual` plus the predicted rise `foretold`, by a two-proportion test. If
-    /// `usual` has no error, none is expected, however few its requests were.
+    /// Whether this error rate clearly exceeds the baseline `usual` plus the predicted rise
+    /// `foretold`, by a two-proportion test. If `usual` has no error, none is expected, however few
+    /// its requests were.
     fn exceeds(self, usual: Self, foretold: f64) -> bool {
         let usual = if usual.0 == 0 {
             Self(0, usual.1.max(1_000))
@@ -203,8 +215,8 @@ pub(super) struct ErrorRise {
     pub(super) is_refusal: bool,
 }
 
-/// Describes the first error rate that has risen clearly in the canary trial of a configuration change, beyond both the other members' and
-/// the earlier rate.
+/// Describes the first error rate that has risen clearly in the canary trial of a configuration
+/// change, beyond both the other members' and the earlier rate.
 pub(super) fn rise(
     evidence: &Evidence,
     accepts_refusals: bool,
@@ -258,7 +270,8 @@ pub(super) fn rise(
                 };
                 let mut foretold = share_of(route);
                 if route.is_none() {
-                    // The routes may share the requests of the trial otherwise than those of the sample.
+                    // The routes may share the requests of the trial otherwise than those of the
+                    // sample.
                     let by_route = evidence
                         .tried
                         .iter()
@@ -308,9 +321,10 @@ pub(super) fn rise(
     })
 }
 
-/// Describes an endpoint that has left clearly more requests unanswered for `waited` than is usual for its service, if there is one. `then`
-/// has the endpoints' counts from `waited` ago. Any response since then is taken to answer an earlier request, so that unanswered requests
-/// are never overcounted.
+/// Describes an endpoint that has left clearly more requests unanswered for `waited` than is usual
+/// for its service, if there is one. `then` has the endpoints' counts from `waited` ago. Any
+/// response since then is taken to answer an earlier request, so that unanswered requests are never
+/// overcounted.
 pub(super) fn hang(
     then: &[WaitingEndpoint],
     now: &[WaitingEndpoint],
@@ -329,7 +343,8 @@ pub(super) fn hang(
         );
         let all = now.usual[REQUEST_BOUNDS.len()];
         let usual = Share(all.saturating_sub(now.usual[bucket]), all);
-        // Callers that wait for each answer send few requests to an endpoint that hangs, and so does the balancer.
+        // Callers that wait for each answer send few requests to an endpoint that hangs, and so
+        // does the balancer.
         let by_chance = ((usual.0 + 1) as f64 / (usual.1 + 2) as f64).powf(unanswered.0 as f64);
         let is_silent =
             now.is_new && now.ended == 0 && unanswered.0 >= 2 && by_chance <= BY_CHANCE_MAX;
@@ -549,7 +564,8 @@ mod tests {
 
     #[test]
     fn requests_that_hang_count_unless_the_service_is_known_to_be_slow() {
-        // `usual` has the earlier answers that were quick, and those that took more than ten seconds.
+        // `usual` has the earlier answers that were quick, and those that took more than ten
+        // seconds.
         let hangs = |sent_then, ended, in_flight_before, usual: (u64, u64)| {
             let usual = std::array::from_fn(|bucket| {
                 if bucket < REQUEST_BOUNDS.len() {

@@ -34,7 +34,8 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The components of a node that its start creates before assembling it, because opening them can fail or wait.
+/// The components of a node that its start creates before assembling it, because opening them can
+/// fail or wait.
 pub(super) struct OpenedParts {
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) outbound: Arc<Outbound>,
@@ -50,7 +51,8 @@ pub(super) struct OpenedParts {
     pub(super) environment: Arc<HashMap<String, String>>,
 }
 
-/// Builds a node from the components that its start has opened and its first configuration snapshot, without starting anything.
+/// Builds a node from the components that its start has opened and its first configuration
+/// snapshot, without starting anything.
 pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
     let OpenedParts {
         telemetry,

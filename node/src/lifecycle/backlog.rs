@@ -1,4 +1,5 @@
-//! Lets a node that is shutting down deliver its queued messages, and tells the cluster how many remain on its disk.
+//! Lets a node that is shutting down deliver its queued messages, and tells the cluster how many
+//! remain on its disk.
 
 use super::problem_counts::count;
 use crate::node::Node;
@@ -15,16 +16,16 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The least time that a stopping node gives its last deliveries of queued messages to end and be recorded. Unfinished ones are repeated
-/// after the next start.
+/// The least time that a stopping node gives its last deliveries of queued messages to end and be
+/// recorded. Unfinished ones are repeated after the next start.
 const LAST_DELIVERIES: Duration = Duration::from_secs(2);
 
-/// How long a leaving node keeps running after it has delivered its last queued message, so that `shoal drain --wait` and the other members
-/// can read its final message counts.
+/// How long a leaving node keeps running after it has delivered its last queued message, so that
+/// `shoal drain --wait` and the other members can read its final message counts.
 const LAST_WORD: Duration = Duration::from_millis(300);
 
-/// The interval at which a node tells the cluster its backlog of queued messages, and the age from which a waiting message counts as
-/// backlog.
+/// The interval at which a node tells the cluster its backlog of queued messages, and the age from
+/// which a waiting message counts as backlog.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 
 fn backlog_of(node: &Node, is_counted: impl Fn(&QueueStatus) -> bool) -> NodeBacklog {
@@ -44,7 +45,8 @@ fn backlog_of(node: &Node, is_counted: impl Fn(&QueueStatus) -> bool) -> NodeBac
     }
 }
 
-/// Publishes the node's backlog of queued messages until the node ends, so that the cluster knows of it even if the node is killed.
+/// Publishes the node's backlog of queued messages until the node ends, so that the cluster knows
+/// of it even if the node is killed.
 pub(super) async fn keep_publishing(node: Arc<Node>) {
     let mut is_first = true;
     while let Some(cluster) = &node.cluster_node {

@@ -1,8 +1,10 @@
-//! Keeps a node from being ready before it has the cluster's configuration documents and quota counts.
+//! Keeps a node from being ready before it has the cluster's configuration documents and quota
+//! counts.
 //!
-//! The node fetches the replicated records from its peers, including revocations and configuration changes. It serves those changes, and
-//! then fetches the counts of the quotas that they define. Each step times out if no peer answers, except that a new node waits until
-//! it has the records and the documents.
+//! The node fetches the replicated records from its peers, including revocations and configuration
+//! changes. It serves those changes, and then fetches the counts of the quotas that they define.
+//! Each step times out if no peer answers, except that a new node waits until it has the records
+//! and the documents.
 
 use crate::node::Node;
 use std::{sync::Arc, time::Duration};
@@ -13,11 +15,13 @@ const RECORDS_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a starting node waits for the contents of configuration changes that it has heard of.
 const DOCUMENTS_WAIT: Duration = Duration::from_secs(5);
 
-/// A node that has waited this long for the records may not have reached a peer while it asked for quota counts.
+/// A node that has waited this long for the records may not have reached a peer while it asked for
+/// quota counts.
 const LATE: Duration = Duration::from_secs(3);
 
-/// Marks a node that has yet to catch up with the cluster's records, configuration and quotas as not ready. Returns a task that waits for
-/// those and then removes the mark. Call it after the cluster has started, and before the node counts as started.
+/// Marks a node that has yet to catch up with the cluster's records, configuration and quotas as
+/// not ready. Returns a task that waits for those and then removes the mark. Call it after the
+/// cluster has started, and before the node counts as started.
 pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
     let lacks_records = node.records.is_incomplete();
     let begun = node.world.now();

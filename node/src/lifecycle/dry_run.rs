@@ -1,5 +1,6 @@
-//! Prepares a configuration as a starting node would, but binds no address and serves nothing. `shoal check` uses this to find the
-//! configuration's problems, and `shoal explain` to show how a request would be handled.
+//! Prepares a configuration as a starting node would, but binds no address and serves nothing.
+//! `shoal check` uses this to find the configuration's problems, and `shoal explain` to show how a
+//! request would be handled.
 
 use crate::{
     admin::explain::{ExplainContext, ExplainRequest, Explanation, ListenerPorts},
@@ -38,7 +39,8 @@ const LIMIT_KEYS: usize = 1;
 /// A certificate that expires within this time gets a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
 
-/// A configuration that has gone through the preparation steps of a node's startup, but is not served.
+/// A configuration that has gone through the preparation steps of a node's startup, but is not
+/// served.
 pub struct DryRun {
     world: Arc<dyn World>,
     limiter: Limiter,
@@ -48,8 +50,9 @@ pub struct DryRun {
 /// The problems and warnings found in the files that a configuration refers to.
 #[derive(Default)]
 pub struct FileReport {
-    /// Warnings about certificates of listeners and of the admin API that expire soon, files of passwords or keys that should be changed,
-    /// paths of gRPC methods that are not served, and a memory limit that this system cannot keep.
+    /// Warnings about certificates of listeners and of the admin API that expire soon, files of
+    /// passwords or keys that should be changed, paths of gRPC methods that are not served, and a
+    /// memory limit that this system cannot keep.
     pub warnings: Vec<ConfigProblem>,
     /// Everything that would fail a start, or keep limits from being counted in Redis.
     pub problems: Vec<StartProblem>,
@@ -172,7 +175,8 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
     FileReport { warnings, problems }
 }
 
-/// Returns warnings for certificates that expire soon. Those that could not be loaded are reported as problems elsewhere.
+/// Returns warnings for certificates that expire soon. Those that could not be loaded are reported
+/// as problems elsewhere.
 fn expiring_certificates(
     gateway: &GatewayConfig,
     prepared: &Preparation,
@@ -298,8 +302,8 @@ fn unmapped_paths(snapshot: &Snapshot) -> Vec<ConfigProblem> {
 }
 
 impl DryRun {
-    /// Prepares a configuration, and blocks on its files. Fails where [`start`](crate::start) would, except for addresses that cannot be
-    /// bound.
+    /// Prepares a configuration, and blocks on its files. Fails where [`start`](crate::start)
+    /// would, except for addresses that cannot be bound.
     pub fn new(world: Arc<dyn World>, gateway: GatewayConfig) -> Result<Self, StartError> {
         let scratch = ScratchState::new(world, &gateway);
         let rollout = scratch
@@ -319,7 +323,8 @@ impl DryRun {
         &self.rollout.snapshot
     }
 
-    /// Explains how a request would be handled, assuming full token buckets and idle endpoints. `Err` says why `question` is invalid.
+    /// Explains how a request would be handled, assuming full token buckets and idle endpoints.
+    /// `Err` says why `question` is invalid.
     pub fn explain(&self, question: &ExplainRequest) -> Result<Explanation, String> {
         let ports = |settings: &Arc<ListenerSettings>| ListenerPorts {
             settings: settings.clone(),

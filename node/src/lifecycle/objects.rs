@@ -10,8 +10,8 @@ use std::{
 
 const RETRY_WAIT: Duration = Duration::from_secs(2);
 
-/// At the node's start, loads the Kubernetes objects and binds all listeners. It binds them last, so that no connection is accepted before
-/// the routes from those objects are in place.
+/// At the node's start, loads the Kubernetes objects and binds all listeners. It binds them last,
+/// so that no connection is accepted before the routes from those objects are in place.
 pub(super) async fn serve_first(
     objects: &Arc<Objects>,
     switch: &ConfigurationSwitch,

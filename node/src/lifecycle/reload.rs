@@ -1,10 +1,12 @@
-//! Reloads the configuration on demand or when one of its files has changed, and makes the node serve the result.
+//! Reloads the configuration on demand or when one of its files has changed, and makes the node
+//! serve the result.
 //!
-//! The times, size and inode of each file are compared once a second. This also works where notifications do not: on network file systems, and
-//! with the symbolic links of Kubernetes.
+//! The times, size and inode of each file are compared once a second. This also works where
+//! notifications do not: on network file systems, and with the symbolic links of Kubernetes.
 //!
-//! Editors and deployments may empty a file before they write it again. So changed files are read once they have stayed the same for a while,
-//! and a configuration that has lost all its listeners or all its routes is applied only with `--allow-empty`.
+//! Editors and deployments may empty a file before they write it again. So changed files are read
+//! once they have stayed the same for a while, and a configuration that has lost all its listeners
+//! or all its routes is applied only with `--allow-empty`.
 
 use crate::{
     documents::Unusable,
@@ -35,11 +37,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long changed files must stay the same before they are read.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The most checks for whether changed configuration files have stopped changing. After these, the files are read anyway.
+/// The most checks for whether changed configuration files have stopped changing. After these, the
+/// files are read anyway.
 const SETTLE_CHECKS_MAX: usize = 20;
 
-/// The most times that the configuration files are read again because one of them changed while they were read. After that, the last result
-/// is used.
+/// The most times that the configuration files are read again because one of them changed while
+/// they were read. After that, the last result is used.
 const REREADS_MAX: usize = 3;
 
 type FileStamps = BTreeMap<PathBuf, Option<FileStamp>>;
@@ -78,7 +81,8 @@ impl ConfigFiles {
         )
     }
 
-    /// As [`ConfigFiles::load`], but does not need the variables, secrets and certificates that the files refer to.
+    /// As [`ConfigFiles::load`], but does not need the variables, secrets and certificates that the
+    /// files refer to.
     pub fn load_without_secrets(&self, world: &dyn World) -> LoadResult {
         config::load(
             &self.path,
@@ -131,7 +135,8 @@ impl ConfigFiles {
         )
     }
 
-    /// Converts `text` as an nginx configuration, whose includes are resolved relative to this file. Blocks.
+    /// Converts `text` as an nginx configuration, whose includes are resolved relative to this
+    /// file. Blocks.
     pub(crate) fn convert_nginx(
         &self,
         world: &dyn World,
@@ -156,8 +161,9 @@ impl ConfigFiles {
         offload(&**world, move || files.load(&*inner)).await
     }
 
-    /// As [`ConfigFiles::load_offloaded`], but reads again if a file has changed meanwhile, so that a partly deployed configuration is not
-    /// used. Also returns the metadata of `watched` and of all files that were read, as they were when they were read.
+    /// As [`ConfigFiles::load_offloaded`], but reads again if a file has changed meanwhile, so that
+    /// a partly deployed configuration is not used. Also returns the metadata of `watched` and of
+    /// all files that were read, as they were when they were read.
     async fn load_consistent(
         &self,
         world: &Arc<dyn World>,
@@ -166,7 +172,8 @@ impl ConfigFiles {
         let mut before = stamps(world, watched).await;
         let mut loaded = self.load_offloaded(world).await;
         for _ in 0..REREADS_MAX {
-            // This includes files that are referred to for the first time, which may still be incomplete.
+            // This includes files that are referred to for the first time, which may still be
+            // incomplete.
             let read = [watched, &loaded.files, &loaded.directories].concat();
             let after = stamps(world, &read).await;
             if after == before {
@@ -214,7 +221,8 @@ impl ConfigFiles {
             }
         };
         let gateway = reload.gateway.clone();
-        // The routes and listeners of objects are added later, and stay as long as the file asks for them.
+        // The routes and listeners of objects are added later, and stay as long as the file asks
+        // for them.
         let served = if gateway.kubernetes.is_some() {
             running.switch.base()
         } else {
@@ -264,7 +272,8 @@ impl ConfigFiles {
         (outcome, watched(running, files))
     }
 
-    /// Reloads on each request and whenever a file has changed, for as long as the node runs. Calls `report` after each reload.
+    /// Reloads on each request and whenever a file has changed, for as long as the node runs. Calls
+    /// `report` after each reload.
     pub async fn watch(
         &self,
         running: &RunningNode,
@@ -291,7 +300,8 @@ impl ConfigFiles {
                 Some(request) = requests.recv() => Some(request),
                 () = tokio::time::sleep(CHECK_INTERVAL) => None,
             };
-            // A change of documents may have named other secrets. They are read once more, because they may have changed since.
+            // A change of documents may have named other secrets. They are read once more, because
+            // they may have changed since.
             if running
                 .gateway()
                 .files
@@ -330,7 +340,8 @@ impl ConfigFiles {
 }
 
 impl ReloadOutcome {
-    /// Describes the reload of the files at `path` in one line. `serving` is the revision that is served now.
+    /// Describes the reload of the files at `path` in one line. `serving` is the revision that is
+    /// served now.
     pub(crate) fn summary(&self, path: &impl fmt::Display, serving: &str) -> String {
         match self {
             Self::Applied { revision, diff } => {
@@ -437,7 +448,8 @@ impl ReloadOutcome {
     }
 }
 
-/// Returns an error if the new configuration has no listener or no route while the current one has some: it is probably incomplete.
+/// Returns an error if the new configuration has no listener or no route while the current one has
+/// some: it is probably incomplete.
 fn missing_section(current: &config::GatewayConfig, new: &config::GatewayConfig) -> Option<String> {
     let parts = [
         ("listener", current.listeners.len(), new.listeners.len()),
@@ -458,7 +470,8 @@ fn missing_section(current: &config::GatewayConfig, new: &config::GatewayConfig)
     ))
 }
 
-/// Returns once the files have stayed the same for [`SETTLE_INTERVAL`], or after [`SETTLE_CHECKS_MAX`] of these intervals.
+/// Returns once the files have stayed the same for [`SETTLE_INTERVAL`], or after
+/// [`SETTLE_CHECKS_MAX`] of these intervals.
 async fn wait_until_unchanged(world: &Arc<dyn World>, watched: &[PathBuf], mut last: FileStamps) {
     for _ in 0..SETTLE_CHECKS_MAX {
         tokio::time::sleep(SETTLE_INTERVAL).await;
@@ -470,8 +483,8 @@ async fn wait_until_unchanged(world: &Arc<dyn World>, watched: &[PathBuf], mut l
     }
 }
 
-/// Returns the files to watch: `files`, which may be of a refused configuration, and those of the served one, so that a correction is
-/// noticed.
+/// Returns the files to watch: `files`, which may be of a refused configuration, and those of the
+/// served one, so that a correction is noticed.
 fn watched(running: &RunningNode, files: Vec<PathBuf>) -> Vec<PathBuf> {
     let mut watched = files;
     watched.extend(running.gateway().files.iter().cloned());
@@ -480,8 +493,8 @@ fn watched(running: &RunningNode, files: Vec<PathBuf>) -> Vec<PathBuf> {
     watched
 }
 
-/// Returns the metadata (times, size, inode) of the watched files. It prefers that from when they were read (`before`), so that later
-/// changes are noticed at the next check.
+/// Returns the metadata (times, size, inode) of the watched files. It prefers that from when they
+/// were read (`before`), so that later changes are noticed at the next check.
 async fn stamps_as_read(
     world: &Arc<dyn World>,
     watched: &[PathBuf],
@@ -533,7 +546,8 @@ impl ConfigSource for DiskSource {
     }
 }
 
-/// A configuration source like [`DiskSource`], which assumes that environment variables, secrets and certificates exist.
+/// A configuration source like [`DiskSource`], which assumes that environment variables, secrets
+/// and certificates exist.
 struct SourceWithoutSecrets(DiskSource);
 
 impl ConfigSource for SourceWithoutSecrets {
@@ -575,7 +589,8 @@ mod tests {
     const MAIN: &str = "include = [\"a.toml\", \"b.toml\"]\n[admin]\nenabled = false\n[telemetry]\n\
                         access_log = { to = \"off\" }\n";
 
-    /// A world with two included files. Both are replaced right after certain reads of the first one.
+    /// A world with two included files. Both are replaced right after certain reads of the first
+    /// one.
     struct DeployingWorld {
         real: RealWorld,
         disk: Arc<DeployedDisk>,
@@ -681,7 +696,8 @@ mod tests {
         }
     }
 
-    /// Loads the configuration during a deployment. `expected` has the revisions from which the two routes must have been read.
+    /// Loads the configuration during a deployment. `expected` has the revisions from which the two
+    /// routes must have been read.
     async fn check(deploys: fn(u64) -> bool, expected: [&str; 2]) {
         let disk = Arc::new(DeployedDisk {
             reads: Mutex::default(),

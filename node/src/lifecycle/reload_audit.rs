@@ -9,8 +9,8 @@ use data_plane::{
 };
 use std::sync::Arc;
 
-/// The name that the audit log shows, in place of an operator's, for a reload that a changed file has triggered. A reload through the admin
-/// API gets a separate entry with the operator's name.
+/// The name that the audit log shows, in place of an operator's, for a reload that a changed file
+/// has triggered. A reload through the admin API gets a separate entry with the operator's name.
 const FILES: &str = "file change";
 const SIGNAL: &str = "SIGHUP";
 const API: &str = "admin API";
@@ -19,7 +19,8 @@ const API: &str = "admin API";
 const APPLIED: u16 = 200;
 const REFUSED: u16 = 400;
 
-/// Returns what triggered a reload: a signal, a request to the admin API, which waits for the result, or a changed file.
+/// Returns what triggered a reload: a signal, a request to the admin API, which waits for the
+/// result, or a changed file.
 pub(super) fn reload_trigger(request: Option<&ReloadRequest>) -> &'static str {
     match request {
         None => FILES,
@@ -28,8 +29,8 @@ pub(super) fn reload_trigger(request: Option<&ReloadRequest>) -> &'static str {
     }
 }
 
-/// Records a reload: what triggered it, which revision was served `before`, and the result. A file change that leaves the revision as it
-/// was, such as a renewed certificate, gets no entry.
+/// Records a reload: what triggered it, which revision was served `before`, and the result. A file
+/// change that leaves the revision as it was, such as a renewed certificate, gets no entry.
 pub(super) async fn record_reload(
     node: &Arc<Node>,
     by: &'static str,

@@ -1,10 +1,11 @@
 //! Activates a configuration in two steps: prepare and commit.
 //!
-//! The first step may fail or panic, and changes nothing: [`Preparation`] reads certificates and builds the next snapshot, and [`Rollout::bind`] opens
-//! the sockets that are new. The second step, [`Rollout::commit`], cannot fail.
+//! The first step may fail or panic, and changes nothing: [`Preparation`] reads certificates and
+//! builds the next snapshot, and [`Rollout::bind`] opens the sockets that are new. The second step,
+//! [`Rollout::commit`], cannot fail.
 //!
-//! Startup commits a node's first configuration. A reload commits the next one, which reuses the unchanged parts. `shoal check` and
-//! `shoal explain` stop before [`Rollout::bind`] (`dry_run.rs`).
+//! Startup commits a node's first configuration. A reload commits the next one, which reuses the
+//! unchanged parts. `shoal check` and `shoal explain` stop before [`Rollout::bind`] (`dry_run.rs`).
 
 mod listeners;
 
@@ -28,14 +29,16 @@ use fnv::FnvHasher;
 use listeners::NewSocket;
 use std::{hash::Hasher, path::Path, sync::Arc, time::SystemTime};
 
-/// The result of preparing a configuration for serving: its snapshot, listeners and admin TLS, each either ready or with its errors.
+/// The result of preparing a configuration for serving: its snapshot, listeners and admin TLS, each
+/// either ready or with its errors.
 pub(crate) struct Preparation {
     pub(crate) snapshot: Result<Snapshot, Vec<StartProblem>>,
     pub(crate) listeners: Vec<Result<Arc<ListenerSettings>, StartProblem>>,
     pub(crate) admin_tls: Result<Option<Arc<ServerTls>>, StartError>,
 }
 
-/// A prepared configuration that is ready to go live: its snapshot, listener settings and new sockets.
+/// A prepared configuration that is ready to go live: its snapshot, listener settings and new
+/// sockets.
 pub(crate) struct Rollout {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) listeners: Vec<Arc<ListenerSettings>>,
@@ -45,8 +48,8 @@ pub(crate) struct Rollout {
 }
 
 impl Preparation {
-    /// Prepares each part of a configuration, and blocks on files. TLS whose files have not changed is taken over from the `previous`
-    /// listeners, with its sessions.
+    /// Prepares each part of a configuration, and blocks on files. TLS whose files have not changed
+    /// is taken over from the `previous` listeners, with its sessions.
     pub(crate) fn new(
         gateway: &Arc<GatewayConfig>,
         shared: &SharedState<'_>,
@@ -70,7 +73,8 @@ impl Preparation {
                 .map(|tls| server_tls("[admin]", tls, (true, false), None, &read, wall))
                 .transpose(),
         };
-        // Services, providers and certificates report their own panics, with their names. This is for all the rest.
+        // Services, providers and certificates report their own panics, with their names. This is
+        // for all the rest.
         prepare_part("the configuration", || Ok(prepare())).unwrap_or_else(|error| Self {
             snapshot: Err(vec![StartProblem { place: None, error }]),
             listeners: Vec::new(),
@@ -78,8 +82,8 @@ impl Preparation {
         })
     }
 
-    /// Returns the errors from preparing a configuration's services, listeners and admin TLS, in the order in which a start would meet
-    /// them.
+    /// Returns the errors from preparing a configuration's services, listeners and admin TLS, in
+    /// the order in which a start would meet them.
     pub(crate) fn into_problems(self) -> Vec<StartProblem> {
         let services = self.snapshot.err().into_iter().flatten();
         let listeners = self.listeners.into_iter().filter_map(Result::err);
@@ -90,7 +94,8 @@ impl Preparation {
         services.chain(listeners).chain(admin).collect()
     }
 
-    /// Returns the prepared configuration, ready to go live, or the first error from preparing its snapshot or listeners.
+    /// Returns the prepared configuration, ready to go live, or the first error from preparing its
+    /// snapshot or listeners.
     pub(crate) fn into_rollout(self) -> Result<Rollout, StartError> {
         let snapshot = self.snapshot.map_err(|problems| {
             problems
@@ -120,7 +125,8 @@ impl Rollout {
         Ok(Self { admin_tls, ..self })
     }
 
-    /// Opens the sockets that the node does not have yet. They accept nothing before [`Rollout::commit`].
+    /// Opens the sockets that the node does not have yet. They accept nothing before
+    /// [`Rollout::commit`].
     pub(crate) async fn bind(
         &mut self,
         world: &dyn World,
@@ -130,12 +136,14 @@ impl Rollout {
         Ok(())
     }
 
-    /// Closes the newly bound sockets. A starting node does this while it still has to load its routes from Kubernetes objects.
+    /// Closes the newly bound sockets. A starting node does this while it still has to load its
+    /// routes from Kubernetes objects.
     pub(crate) fn release_sockets(&mut self) {
         self.sockets.clear();
     }
 
-    /// Makes the configuration live. Connections stay open; those of a listener that is gone are drained.
+    /// Makes the configuration live. Connections stay open; those of a listener that is gone are
+    /// drained.
     pub(crate) async fn commit(self, node: &Arc<Node>) {
         let gateway = self.snapshot.gateway.clone();
         if let Ok(tls) = self.admin_tls {
@@ -191,7 +199,8 @@ impl Rollout {
         node.telemetry
             .stats
             .set_revision(&gateway.revision, certificates);
-        // With thousands of services and routes this takes too long for a thread that serves, and so does freeing the old ones.
+        // With thousands of services and routes this takes too long for a thread that serves, and
+        // so does freeing the old ones.
         let node = node.clone();
         let world = node.world.clone();
         offload(&*world, move || {
@@ -203,7 +212,8 @@ impl Rollout {
     }
 }
 
-/// Adapts the limiter's buckets to changed rates on another thread: visiting every key takes too long for a thread that serves requests.
+/// Adapts the limiter's buckets to changed rates on another thread: visiting every key takes too
+/// long for a thread that serves requests.
 async fn rescale_buckets(node: &Node, slower: bool) {
     let limiter = node.limiter.clone();
     let world = node.world.clone();
@@ -213,7 +223,8 @@ async fn rescale_buckets(node: &Node, slower: bool) {
     .await;
 }
 
-/// Derives the limiter's seed from the Redis settings: nodes without a cluster that share a Redis have to hash the keys of limits alike.
+/// Derives the limiter's seed from the Redis settings: nodes without a cluster that share a Redis
+/// have to hash the keys of limits alike.
 fn set_limiter_seed(limiter: &Limiter, gateway: &GatewayConfig) {
     if let Some(redis) = &gateway.redis {
         limiter.set_cluster_seed(redis::limiter_seed(redis));
@@ -281,7 +292,8 @@ fn listener_settings(
     all
 }
 
-/// A hash over the TLS settings of a listener and the content of their files. It is never 0, which stands for no TLS.
+/// A hash over the TLS settings of a listener and the content of their files. It is never 0, which
+/// stands for no TLS.
 fn fingerprint(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>) -> u64 {
     let mut hash = FnvHasher::default();
     hash.write(format!("{tls:?} {http1} {http2}").as_bytes());

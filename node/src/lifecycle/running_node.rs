@@ -1,5 +1,5 @@
-//! The handle to a running node for the program that started it: listener addresses, reloads, and operators' shutdown requests. The
-//! shutdown itself is in `shutdown.rs`.
+//! The handle to a running node for the program that started it: listener addresses, reloads, and
+//! operators' shutdown requests. The shutdown itself is in `shutdown.rs`.
 
 use super::{switch::ConfigurationSwitch, tasks::NodeTasks};
 use crate::{admin::NodeBackend, node::Node};
@@ -18,7 +18,8 @@ use tokio::sync::mpsc;
 
 pub struct RunningNode {
     pub(crate) node: Arc<Node>,
-    /// Keeps the admin API's backend alive: other members read from it, even if the node has no admin listener.
+    /// Keeps the admin API's backend alive: other members read from it, even if the node has no
+    /// admin listener.
     pub(crate) _backend: Arc<NodeBackend>,
     pub(super) switch: Arc<ConfigurationSwitch>,
     pub(crate) admin_token: Secret,
@@ -37,7 +38,8 @@ impl RunningNode {
             .collect()
     }
 
-    /// The cluster's name, the address at which other nodes reach this one, and the address that is bound for them.
+    /// The cluster's name, the address at which other nodes reach this one, and the address that is
+    /// bound for them.
     pub fn cluster(&self) -> Option<(Arc<str>, SocketAddr, SocketAddr)> {
         let cluster_node = self.node.cluster_node.as_ref()?;
         let (advertised, bound) = cluster_node.addresses();
@@ -48,7 +50,8 @@ impl RunningNode {
         self.switch.admin
     }
 
-    /// The token that the admin listener asks for: the configured one, or the one made at the start.
+    /// The token that the admin listener asks for: the configured one, or the one made at the
+    /// start.
     pub fn admin_token(&self) -> &Secret {
         &self.admin_token
     }
@@ -66,7 +69,8 @@ impl RunningNode {
         let _ = self.node.reload_requests.set(sender);
     }
 
-    /// Returns when an operator has requested on the admin API that the node ends. The caller should then drain it.
+    /// Returns when an operator has requested on the admin API that the node ends. The caller
+    /// should then drain it.
     pub async fn shutdown_requested(&self) -> ShutdownMode {
         let mut requested = self.node.shutdown_requested.subscribe();
         let mode = requested
@@ -82,7 +86,8 @@ impl RunningNode {
         self.node.listeners.connections.total()
     }
 
-    /// The node's events and its last failed TLS handshakes, one on a line and in the order of time.
+    /// The node's events and its last failed TLS handshakes, one on a line and in the order of
+    /// time.
     pub fn timeline(&self) -> String {
         let mut lines = Vec::new();
         for (_, event) in self.node.telemetry.events.all() {
@@ -113,7 +118,8 @@ impl RunningNode {
         self.node.telemetry.stats.node.config_rejected.add(1);
     }
 
-    /// Switches the node to this configuration and returns what has changed. After an error, nothing has changed.
+    /// Switches the node to this configuration and returns what has changed. After an error,
+    /// nothing has changed.
     ///
     /// Connections stay open. Those of a listener that the configuration no longer has are drained.
     pub async fn apply(&self, gateway: GatewayConfig) -> Result<ConfigDiff, StartError> {

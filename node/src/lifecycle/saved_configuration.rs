@@ -1,8 +1,9 @@
-//! Saves the last good configuration in the node's `state_dir`, so that the node can start even if its configuration files are missing or
-//! have errors.
+//! Saves the last good configuration in the node's `state_dir`, so that the node can start even if
+//! its configuration files are missing or have errors.
 //!
-//! The contents of the configuration files are saved, with their schemas and templates. Secrets and certificates are not saved: a starting
-//! node reads them from their configured locations. `cli/run.rs` decides whether a node starts with the saved configuration.
+//! The contents of the configuration files are saved, with their schemas and templates. Secrets and
+//! certificates are not saved: a starting node reads them from their configured locations.
+//! `cli/run.rs` decides whether a node starts with the saved configuration.
 
 use crate::documents::OwnSource;
 use cluster::{
@@ -28,7 +29,8 @@ pub(crate) struct SavedConfiguration {
 }
 
 impl SavedConfiguration {
-    /// Collects the texts of a configuration's files. `None` for a configuration that was not read from files.
+    /// Collects the texts of a configuration's files. `None` for a configuration that was not read
+    /// from files.
     pub(crate) fn from_gateway(gateway: &GatewayConfig) -> Option<Self> {
         let (main, _) = gateway.sources.first()?;
         Some(Self {
@@ -50,7 +52,8 @@ impl SavedConfiguration {
         serde_json::to_vec(self).expect("paths and texts that were read as text are JSON")
     }
 
-    /// Loads and checks the saved configuration, with the secrets and certificates that there are now.
+    /// Loads and checks the saved configuration, with the secrets and certificates that there are
+    /// now.
     pub(crate) fn load(
         self,
         disk: Arc<dyn Disk>,
@@ -89,7 +92,8 @@ pub(crate) async fn save(
     }
 }
 
-/// Returns what the node with this `state_dir` served last, and the file from which it was read. `None` if nothing is saved.
+/// Returns what the node with this `state_dir` served last, and the file from which it was read.
+/// `None` if nothing is saved.
 pub fn load_saved_configuration(
     disk: &Arc<dyn Disk>,
     directory: &Path,
@@ -103,8 +107,9 @@ pub fn load_saved_configuration(
     ))
 }
 
-/// Returns a reader of the node's local configuration file, for combining it with the cluster's configuration documents. It has the texts
-/// that are being served, so that errors in the file on disk block no change.
+/// Returns a reader of the node's local configuration file, for combining it with the cluster's
+/// configuration documents. It has the texts that are being served, so that errors in the file on
+/// disk block no change.
 pub(crate) fn own_source(
     disk: Arc<dyn Disk>,
     environment: Arc<HashMap<String, String>>,
@@ -122,7 +127,8 @@ pub(crate) fn own_source(
     })
 }
 
-/// Returns a source that reads the node's files and environment variables, without a saved configuration.
+/// Returns a source that reads the node's files and environment variables, without a saved
+/// configuration.
 pub(crate) fn node_source(
     disk: Arc<dyn Disk>,
     environment: Arc<HashMap<String, String>>,

@@ -1,4 +1,5 @@
-//! Shuts a node down: drains its listeners, leaves its cluster, and saves or sends any pending data.
+//! Shuts a node down: drains its listeners, leaves its cluster, and saves or sends any pending
+//! data.
 
 use crate::lifecycle::{
     backlog, problem_counts::count, rollout::serve_late_callers, running_node::RunningNode,
@@ -16,19 +17,22 @@ use tokio::time::{sleep, timeout};
 /// How often a node that is shutting down checks whether its last connection has closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long requests that arrived during the drain may take after the earlier ones have ended. It counts towards `LAST_STEPS_MAX`.
+/// How long requests that arrived during the drain may take after the earlier ones have ended. It
+/// counts towards `LAST_STEPS_MAX`.
 const LATE_REQUESTS: Duration = Duration::from_secs(5);
 
 /// How long connections that are cut off may take to end, and their records to be exported.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The timeout for the last step of a shutdown: writing the remaining log lines, and recording that this run of the node has ended.
+/// The timeout for the last step of a shutdown: writing the remaining log lines, and recording that
+/// this run of the node has ended.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node that ends may take to export its last spans and log records.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The time limit for all shutdown steps after `drain.bound` together. The systemd unit and the Helm chart wait 15 seconds for them.
+/// The time limit for all shutdown steps after `drain.bound` together. The systemd unit and the
+/// Helm chart wait 15 seconds for them.
 const LAST_STEPS_MAX: Duration = Duration::from_secs(14);
 
 impl RunningNode {
@@ -49,8 +53,8 @@ impl RunningNode {
         )
     }
 
-    /// Shuts the node down gracefully. It announces the shutdown for `wait`, so that load balancers notice, and then gives requests in
-    /// flight and queued messages up to `bound` to finish.
+    /// Shuts the node down gracefully. It announces the shutdown for `wait`, so that load balancers
+    /// notice, and then gives requests in flight and queued messages up to `bound` to finish.
     ///
     /// Returns how many connections had to be cut off.
     pub async fn drain(mut self, wait: Duration, bound: Duration) -> usize {
@@ -134,8 +138,9 @@ impl RunningNode {
         cut_off
     }
 
-    /// Waits up to `bound` for the requests in flight to end, and then closes the listeners. They keep accepting during the wait: a restart
-    /// begins only after this process has ended, so one long stream would otherwise leave all other callers without service.
+    /// Waits up to `bound` for the requests in flight to end, and then closes the listeners. They
+    /// keep accepting during the wait: a restart begins only after this process has ended, so one
+    /// long stream would otherwise leave all other callers without service.
     async fn finish_requests(&self, bound: Duration) {
         let listeners = &self.node.listeners;
         if listeners.connections.total() == 0 || bound.is_zero() {

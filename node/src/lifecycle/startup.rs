@@ -1,7 +1,9 @@
-//! Starts a node. All validation happens before any address is bound, and all addresses are bound before any connection is accepted.
+//! Starts a node. All validation happens before any address is bound, and all addresses are bound
+//! before any connection is accepted.
 //!
-//! `rollout.rs` activates the configuration, as it does in a reload. This module sets up what is needed only at startup: the node's
-//! persistent store, its cluster membership, its replicated records, and the admin listener.
+//! `rollout.rs` activates the configuration, as it does in a reload. This module sets up what is
+//! needed only at startup: the node's persistent store, its cluster membership, its replicated
+//! records, and the admin listener.
 
 use super::{
     assembly::{OpenedParts, assemble},
@@ -57,10 +59,12 @@ use data_plane::{
 };
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-/// The most rate limit keys that have their own token bucket at the same time. That many take about 90 MB.
+/// The most rate limit keys that have their own token bucket at the same time. That many take about
+/// 90 MB.
 const LIMIT_KEYS: usize = 1_000_000;
 
-/// What a node is told besides its configuration: options of the command line, and the proxy from the environment.
+/// What a node is told besides its configuration: options of the command line, and the proxy from
+/// the environment.
 #[derive(Clone, Debug, Default)]
 pub struct StartOptions {
     /// Whether peers connect without authentication. Only for loopback and simulations.
@@ -69,11 +73,13 @@ pub struct StartOptions {
     pub token: Option<Secret>,
     /// The HTTP proxy for requests to issuers and token endpoints.
     pub proxy: ProxySettings,
-    /// The environment variables that the cluster's configuration documents may refer to, as far as the node's local file allows it.
+    /// The environment variables that the cluster's configuration documents may refer to, as far as
+    /// the node's local file allows it.
     pub environment: Arc<HashMap<String, String>>,
     /// The client that reads Key Vault secrets for the `World`, and has to keep them current.
     pub key_vault: Option<Arc<KeyVault>>,
-    /// The handler for the web console's buttons that control `shoal demo`. `None` outside the demo.
+    /// The handler for the web console's buttons that control `shoal demo`. `None` outside the
+    /// demo.
     pub demo: Option<Arc<dyn DemoControl>>,
     /// The threads for callers' connections.
     pub workers: WorkerSet,
@@ -143,7 +149,8 @@ pub async fn start_with_options(
         library,
         saved_configuration::own_source(world.disk(), options.environment.clone()),
     ));
-    // Only now, because the addresses and the folder are known to be this node's: a start that fails at those is no crash.
+    // Only now, because the addresses and the folder are known to be this node's: a start that
+    // fails at those is no crash.
     let (with_documents, serving) = composer.first(&gateway, &*world, prepare);
     if let Some(with_documents) = with_documents {
         rollout.snapshot = with_documents.snapshot;
@@ -296,7 +303,8 @@ pub async fn start_with_options(
     })
 }
 
-/// Opens the store of what the node remembers across restarts. `None` for a node that has neither a `state_dir` nor a cluster.
+/// Opens the store of what the node remembers across restarts. `None` for a node that has neither a
+/// `state_dir` nor a cluster.
 async fn open_node_store(
     world: &Arc<dyn World>,
     gateway: &GatewayConfig,
@@ -315,7 +323,8 @@ async fn open_node_store(
     Ok(Some(Arc::new(store)))
 }
 
-/// Refuses to start a node that needs its state and may not read it: it would take itself for new, and refuse valid keys.
+/// Refuses to start a node that needs its state and may not read it: it would take itself for new,
+/// and refuse valid keys.
 fn require_readable(
     trouble: Option<StoreError>,
     gateway: &GatewayConfig,
@@ -330,7 +339,8 @@ fn require_readable(
     }
 }
 
-/// Opens the node's replicated records. Without a cluster (`is_alone`), API keys are checked with the node's own pepper.
+/// Opens the node's replicated records. Without a cluster (`is_alone`), API keys are checked with
+/// the node's own pepper.
 async fn open_records(
     world: &Arc<dyn World>,
     gateway: &GatewayConfig,
@@ -353,7 +363,8 @@ async fn open_records(
 
 /// Restores the quota counts that the node has saved. No request may be counted before this.
 async fn restore_quotas(node: &Node, first: &Snapshot) {
-    // Only quotas of active limits can be restored. The rollout activates them again, which changes nothing.
+    // Only quotas of active limits can be restored. The rollout activates them again, which changes
+    // nothing.
     first.activate_limits(&node.limiter, &*node.world);
     if node.cluster_node.is_none() {
         let fresh = random_seed(&*node.world);
@@ -369,8 +380,8 @@ async fn restore_quotas(node: &Node, first: &Snapshot) {
     node.quotas.resume(&first.gateway.node.name);
 }
 
-/// Records on disk that the node is running, and logs an event if its previous run did not end cleanly. It is called once the start can no
-/// longer fail.
+/// Records on disk that the node is running, and logs an event if its previous run did not end
+/// cleanly. It is called once the start can no longer fail.
 async fn record_run(node: &Node, name: &str) {
     let Some(store) = node.node_store.clone() else {
         return;
@@ -389,8 +400,8 @@ async fn record_run(node: &Node, name: &str) {
     }
 }
 
-/// Returns the keyring of a standalone node: the one stored when it was in a cluster, or else its own. Only the pepper is ever used. A
-/// cluster that is created from this node inherits the pepper.
+/// Returns the keyring of a standalone node: the one stored when it was in a cluster, or else its
+/// own. Only the pepper is ever used. A cluster that is created from this node inherits the pepper.
 fn own_keyring(store: Option<&NodeStore>, world: &dyn World) -> Keyring {
     let fresh = || {
         let words: [[u8; 8]; 4] = std::array::from_fn(|_| world.random_u64().to_le_bytes());

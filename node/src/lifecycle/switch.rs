@@ -1,4 +1,5 @@
-//! Switches a running node to another configuration, which may come from its local files or from the cluster.
+//! Switches a running node to another configuration, which may come from its local files or from
+//! the cluster.
 
 use crate::{
     admin::impact,
@@ -16,7 +17,8 @@ use data_plane::live::{bans::TrialBans, start_error::StartError};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::Mutex;
 
-/// The most retries of a configuration with Kubernetes objects. Each leaves out one more Gateway port that cannot be bound.
+/// The most retries of a configuration with Kubernetes objects. Each leaves out one more Gateway
+/// port that cannot be bound.
 const ATTEMPTS_MAX: usize = 16;
 
 pub(crate) struct ConfigurationSwitch {
@@ -24,7 +26,8 @@ pub(crate) struct ConfigurationSwitch {
     pub(crate) admin: Option<SocketAddr>,
     /// The TLS settings of the admin listener at the node's start.
     pub(crate) admin_tls_settings: Option<ListenerTls>,
-    /// A lock held while the node switches to another configuration, because two switches at once would both bind the new listeners.
+    /// A lock held while the node switches to another configuration, because two switches at once
+    /// would both bind the new listeners.
     pub(crate) turn: Mutex<()>,
 }
 
@@ -110,12 +113,14 @@ impl ConfigurationSwitch {
         .await
     }
 
-    /// Returns the served configuration from the node's file or the documents, without Kubernetes objects.
+    /// Returns the served configuration from the node's file or the documents, without Kubernetes
+    /// objects.
     pub(crate) fn base(&self) -> Arc<GatewayConfig> {
         self.node.snapshot.load().gateway.without_objects().clone()
     }
 
-    /// Makes the node serve its base configuration extended by the current Kubernetes objects, and returns the combined configuration.
+    /// Makes the node serve its base configuration extended by the current Kubernetes objects, and
+    /// returns the combined configuration.
     pub(crate) async fn serve_objects(
         &self,
         is_first: bool,
@@ -141,8 +146,8 @@ impl ConfigurationSwitch {
         offload(&*self.node.world, move || objects.translate(&base)).await
     }
 
-    /// Prepares a configuration and binds its new sockets, which are all the steps that can fail. If a Kubernetes object causes a failure,
-    /// it tries again without that object.
+    /// Prepares a configuration and binds its new sockets, which are all the steps that can fail.
+    /// If a Kubernetes object causes a failure, it tries again without that object.
     async fn bound(&self, base: &Arc<GatewayConfig>) -> Result<Rollout, StartError> {
         let node = &self.node;
         let mut attempts = 0;
@@ -152,7 +157,8 @@ impl ConfigurationSwitch {
                     .prepared(self.with_objects(base).await, |rollout| rollout)
                     .await?;
                 if self.admin_tls_settings != base.admin.tls {
-                    // Renewed certificates are taken over. All other changes of [admin] need a restart.
+                    // Renewed certificates are taken over. All other changes of [admin] need a
+                    // restart.
                     rollout.admin_tls = Ok(node.listeners.admin_tls.load_full());
                 }
                 rollout
@@ -177,8 +183,8 @@ impl ConfigurationSwitch {
         }
     }
 
-    /// Prepares a rollout and calls `then` on another thread: building or freeing thousands of routes takes too long for one that serves
-    /// requests.
+    /// Prepares a rollout and calls `then` on another thread: building or freeing thousands of
+    /// routes takes too long for one that serves requests.
     async fn prepared<T: Send + 'static>(
         &self,
         gateway: Arc<GatewayConfig>,

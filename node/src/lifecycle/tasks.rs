@@ -38,7 +38,8 @@ use std::{
 use tokio::task::JoinHandle;
 
 pub(crate) struct NodeTasks {
-    /// The tasks outside the tree of actors: those that have to work while the tree is down, or that end by themselves.
+    /// The tasks outside the tree of actors: those that have to work while the tree is down, or
+    /// that end by themselves.
     unsupervised: Vec<JoinHandle<()>>,
     switch: Weak<ConfigurationSwitch>,
     pub(super) span_exporter: Arc<OtlpExporter>,
@@ -287,7 +288,8 @@ impl NodeTasks {
     }
 }
 
-/// Reports a failed write of the access log on standard error, because the access log cannot report its own errors.
+/// Reports a failed write of the access log on standard error, because the access log cannot report
+/// its own errors.
 fn report_access_log_error(error: &io::Error) {
     log::write_line(format_args!(
         "access log: {error}; lines are dropped and counted until it can be written again"

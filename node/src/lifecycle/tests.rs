@@ -1,4 +1,5 @@
-//! Tests that `shoal explain` agrees with the handling of a real request, given the same configuration, request and time.
+//! Tests that `shoal explain` agrees with the handling of a real request, given the same
+//! configuration, request and time.
 
 mod documents;
 mod impact;

@@ -1,4 +1,5 @@
-//! Fetches the Secrets and ConfigMaps that Kubernetes objects refer to, and finds out whether they have certificates.
+//! Fetches the Secrets and ConfigMaps that Kubernetes objects refer to, and finds out whether they
+//! have certificates.
 
 use super::watch::Change;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -40,7 +41,8 @@ impl Fetcher {
         }
     }
 
-    /// Fetches the wanted Secrets and ConfigMaps. One that cannot be fetched keeps its known content.
+    /// Fetches the wanted Secrets and ConfigMaps. One that cannot be fetched keeps its known
+    /// content.
     pub(super) async fn fetch(
         &self,
         mut wanted: Vec<(ObjectKey, Arc<str>)>,
@@ -121,7 +123,8 @@ impl Fetcher {
             .min()
     }
 
-    /// Returns the Secrets and ConfigMaps for which the API server has given neither the content nor a refusal.
+    /// Returns the Secrets and ConfigMaps for which the API server has given neither the content
+    /// nor a refusal.
     pub(super) fn unanswered(&self) -> Vec<ObjectKey> {
         lock(&self.failed)
             .iter()
@@ -131,7 +134,8 @@ impl Fetcher {
     }
 }
 
-/// Reads the data of a Secret or ConfigMap. `version` is the one that the watch has shown. The object is at least as new.
+/// Reads the data of a Secret or ConfigMap. `version` is the one that the watch has shown. The
+/// object is at least as new.
 fn read(kind: ObjectKind, object: &Value, version: Arc<str>) -> ObjectData {
     let mut files = BTreeMap::<String, Arc<[u8]>>::new();
     for (field, is_encoded) in [("data", kind == ObjectKind::Secret), ("binaryData", true)] {

@@ -26,7 +26,8 @@ pub(crate) struct NodeObjectHost {
     world: Arc<dyn World>,
     source: Box<dyn ConfigSource + Send + Sync>,
     roots: SystemRoots,
-    /// Whether the real Kubernetes Secrets are known. If not, they are only assumed, and `try_prepare` checks nothing.
+    /// Whether the real Kubernetes Secrets are known. If not, they are only assumed, and
+    /// `try_prepare` checks nothing.
     has_secrets: bool,
 }
 
@@ -50,8 +51,8 @@ impl ObjectHost for NodeObjectHost {
         &*self.source
     }
 
-    /// Checks that services and authentication providers can be prepared. As for a proposed configuration, this does not affect the running
-    /// node.
+    /// Checks that services and authentication providers can be prepared. As for a proposed
+    /// configuration, this does not affect the running node.
     fn try_prepare(
         &self,
         services: &[Arc<ServiceConfig>],

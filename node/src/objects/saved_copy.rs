@@ -1,5 +1,6 @@
-//! The copy of the Kubernetes objects in `state_dir`, with which a node starts while the API server is down. Only the node's user can read
-//! the file, because it contains the Secrets that the objects refer to.
+//! The copy of the Kubernetes objects in `state_dir`, with which a node starts while the API server
+//! is down. Only the node's user can read the file, because it contains the Secrets that the
+//! objects refer to.
 
 use cluster::{World, lock, offload};
 use data_plane::telemetry::log;
@@ -13,8 +14,8 @@ use translate::objects::ObjectStore;
 
 const FILE: &str = "kubernetes.json";
 
-/// The least time between two saved copies of the Kubernetes objects. A large one waits for longer, so that writing takes at most a
-/// twentieth of the time.
+/// The least time between two saved copies of the Kubernetes objects. A large one waits for longer,
+/// so that writing takes at most a twentieth of the time.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 20;
 
@@ -63,7 +64,8 @@ impl SavedCopy {
         store
     }
 
-    /// Schedules saving the Kubernetes objects to disk if they have changed. If it is too early for that, returns when to call again.
+    /// Schedules saving the Kubernetes objects to disk if they have changed. If it is too early for
+    /// that, returns when to call again.
     pub(super) fn save_if_due(&self, store: &ObjectStore) -> Option<Instant> {
         let now = self.world.now();
         let mut progress = self.progress();

@@ -1,5 +1,5 @@
-//! Lists and watches one kind of Kubernetes object. An object counts as deleted only if a complete list or a watch event shows that, never
-//! because of an error.
+//! Lists and watches one kind of Kubernetes object. An object counts as deleted only if a complete
+//! list or a watch event shows that, never because of an error.
 
 use cluster::{World, backoff::backoff, lock};
 use data_plane::{
@@ -19,26 +19,29 @@ use std::{
 use tokio::{sync::Notify, time::sleep};
 use translate::objects::{Object, ObjectData, ObjectKey, ObjectKind, Write, WriteResult};
 
-/// The number of Kubernetes objects in one page of a list. A page is parsed as a whole, at many times its size.
+/// The number of Kubernetes objects in one page of a list. A page is parsed as a whole, at many
+/// times its size.
 const PAGE: usize = 100;
 const PAGES_MAX: usize = 100_000;
 
-/// How long one watch request lasts. It is less than [`SILENCE_MAX`], because a watch of Secrets may get no bookmarks.
+/// How long one watch request lasts. It is less than [`SILENCE_MAX`], because a watch of Secrets
+/// may get no bookmarks.
 const WATCH_DURATION: Duration = Duration::from_secs(75);
 
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(200);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The longest wait between attempts to list a kind of object whose CRD is not installed.
 const DEFINITION_WAIT: Duration = Duration::from_secs(60);
-/// How long a 404 for Gateways or routes counts as a failure rather than a missing CRD. An API server that has just started may not serve a
-/// kind yet.
+/// How long a 404 for Gateways or routes counts as a failure rather than a missing CRD. An API
+/// server that has just started may not serve a kind yet.
 const DEFINITION_DOUBT: Duration = Duration::from_secs(8);
 
 pub(super) enum Change {
     Put(Object),
     Remove(ObjectKey),
     List(ObjectKind, Arc<str>, Vec<Object>),
-    /// The Kubernetes objects of this kind and namespace cannot be listed, and the node does not wait for them.
+    /// The Kubernetes objects of this kind and namespace cannot be listed, and the node does not
+    /// wait for them.
     Unknown(ObjectKind, Arc<str>),
     Data(ObjectKey, ObjectData),
     /// The API server has answered 404 for the object that a watch has shown with this version.
@@ -58,7 +61,8 @@ struct InboxContent {
 
 #[derive(Clone, Copy)]
 struct WatchStatus {
-    /// Whether the node has stopped waiting for the initial list of objects of this Kubernetes watch.
+    /// Whether the node has stopped waiting for the initial list of objects of this Kubernetes
+    /// watch.
     is_listed: bool,
     state: WatchState,
 }
@@ -66,11 +70,13 @@ struct WatchStatus {
 /// Changes of Kubernetes objects that watches have collected, and that are applied together.
 pub(super) struct ChangeBatch {
     pub(super) changes: Vec<Change>,
-    /// Whether these changes or earlier ones include the initial list of objects of every Kubernetes watch.
+    /// Whether these changes or earlier ones include the initial list of objects of every
+    /// Kubernetes watch.
     pub(super) are_all_listed: bool,
 }
 
-/// The result of setting a Kubernetes watch's state: its earlier state, and whether the answer to "is any watch failing?" has changed.
+/// The result of setting a Kubernetes watch's state: its earlier state, and whether the answer to
+/// "is any watch failing?" has changed.
 struct WatchTransition {
     earlier: WatchState,
     /// Whether the result of [`Inbox::has_failing_watch`] has changed.
@@ -81,12 +87,13 @@ struct WatchTransition {
 pub(super) enum WatchState {
     Starting,
     Watching,
-    /// The Kubernetes API server is down or refuses the watch. A new shoal pod is unready, and nothing is written to the API server.
+    /// The Kubernetes API server is down or refuses the watch. A new shoal pod is unready, and
+    /// nothing is written to the API server.
     Failing,
     /// The CRD of the watched Kubernetes kind is not installed.
     Undefined,
-    /// Kubernetes denies access to the watched namespace, as it does once the namespace has been deleted. Only that namespace's objects are
-    /// lost.
+    /// Kubernetes denies access to the watched namespace, as it does once the namespace has been
+    /// deleted. Only that namespace's objects are lost.
     Forbidden,
 }
 
@@ -230,8 +237,8 @@ impl Watch {
         }
     }
 
-    /// Returns the state of a Kubernetes watch after an error. `None` if its resource version is too old, so that it only has to list the
-    /// objects again.
+    /// Returns the state of a Kubernetes watch after an error. `None` if its resource version is
+    /// too old, so that it only has to list the objects again.
     fn state_after(&self, error: &ApiError, age: Duration) -> Option<WatchState> {
         let may_be_absent = self.kind.is_custom()
             && (!self.kind.is_core_of_gateway_api() || age >= DEFINITION_DOUBT);
@@ -347,7 +354,8 @@ impl Watch {
         }
     }
 
-    /// Puts a list of all Kubernetes objects of this kind into the inbox, and returns its resource version.
+    /// Puts a list of all Kubernetes objects of this kind into the inbox, and returns its resource
+    /// version.
     async fn list(&self) -> Result<String, ApiError> {
         let collection = self.collection();
         let mut session = ApiSession::new(self.api.clone());

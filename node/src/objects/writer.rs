@@ -1,5 +1,5 @@
-//! Sends due writes, such as status updates, to the Kubernetes API server, some at a time. Also ranks the nodes for each object, to decide
-//! which one writes first.
+//! Sends due writes, such as status updates, to the Kubernetes API server, some at a time. Also
+//! ranks the nodes for each object, to decide which one writes first.
 
 use super::watch::{Change, Inbox};
 use actors::limiter::ClusterHandle as _;
@@ -27,11 +27,11 @@ use translate::objects::{
 
 /// The limit on concurrent writes to the API server, each on a connection that is kept open.
 const LANES: usize = 8;
-/// The limit on queued writes to the Kubernetes API server. More are planned when fewer than half of these wait, so that few are out of
-/// date when they are sent.
+/// The limit on queued writes to the Kubernetes API server. More are planned when fewer than half
+/// of these wait, so that few are out of date when they are sent.
 const WAITING_MAX: usize = 256;
-/// The highest rank in the order in which nodes take over writing a Kubernetes object's status. All nodes further back in that order get
-/// this rank, and take over at the same time.
+/// The highest rank in the order in which nodes take over writing a Kubernetes object's status. All
+/// nodes further back in that order get this rank, and take over at the same time.
 const RANK_MAX: usize = 3;
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
@@ -74,7 +74,8 @@ impl Writer {
         lock(&self.queue)
     }
 
-    /// Queues the due writes to the Kubernetes API server, and returns when the next one is due. The end of a write wakes the node anyway.
+    /// Queues the due writes to the Kubernetes API server, and returns when the next one is due.
+    /// The end of a write wakes the node anyway.
     pub(super) fn plan(
         &self,
         plan: &mut WritePlan,
@@ -167,7 +168,8 @@ impl Writer {
     }
 }
 
-/// Returns how many serving members of this region come before this node for writing a Kubernetes object's status, by rendezvous hashing.
+/// Returns how many serving members of this region come before this node for writing a Kubernetes
+/// object's status, by rendezvous hashing.
 fn rank(view: &ClusterView, key: &ObjectKey) -> u32 {
     let score = |name: &str| {
         stable_hash(&[

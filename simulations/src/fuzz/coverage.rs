@@ -1,7 +1,8 @@
 //! Which code an input reaches, in an instrumented build.
 //!
-//! With the compiler flags in `docs/contributing/simulator.md`, each basic block has a counter of one byte, and the location of the
-//! counters is registered before `main` begins. In other builds there is no coverage data.
+//! With the compiler flags in `docs/contributing/simulator.md`, each basic block has a counter of
+//! one byte, and the location of the counters is registered before `main` begins. In other builds
+//! there is no coverage data.
 
 /// The code that any input has reached so far.
 #[derive(Default)]
@@ -16,7 +17,8 @@ impl CoverageMap {
         self.blocks_reached
     }
 
-    /// Whether the code since [`reset`] reached a new block, or reached a block clearly more often than before.
+    /// Whether the code since [`reset`] reached a new block, or reached a block clearly more often
+    /// than before.
     pub(super) fn grows(&mut self) -> bool {
         let mut grew = false;
         let mut at = 0;
@@ -53,7 +55,8 @@ pub(super) fn reset() {
 
 const CHUNK: usize = 256;
 
-/// Whether all counters in the chunk are zero, as in most chunks. Uses `memcmp`, because a loop here would itself be instrumented.
+/// Whether all counters in the chunk are zero, as in most chunks. Uses `memcmp`, because a loop
+/// here would itself be instrumented.
 fn is_zero(chunk: &[u8]) -> bool {
     chunk == &[0; CHUNK][..chunk.len()]
 }
@@ -121,7 +124,8 @@ mod counters {
             .zip(&LENGTHS)
             .take(COUNT.load(Relaxed).min(PARTS))
         {
-            // SAFETY: the compiler guarantees that the range is valid. Other threads only wait, and a lost increment does no harm.
+            // SAFETY: the compiler guarantees that the range is valid. Other threads only wait, and
+            // a lost increment does no harm.
             look(unsafe {
                 std::slice::from_raw_parts_mut(start.load(Relaxed), length.load(Relaxed))
             });

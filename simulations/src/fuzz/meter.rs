@@ -1,6 +1,7 @@
 //! Measures the peak memory of a piece of work, in the global allocator.
 //!
-//! Each thread counts separately and only inside [`with_memory_count`]. All other allocations cost one check of a flag.
+//! Each thread counts separately and only inside [`with_memory_count`]. All other allocations cost
+//! one check of a flag.
 
 #![expect(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
 
@@ -9,7 +10,8 @@ use std::{
     cell::Cell,
 };
 
-/// No fuzzed reader needs this much memory at once. A larger request ends the process before the machine runs out of memory.
+/// No fuzzed reader needs this much memory at once. A larger request ends the process before the
+/// machine runs out of memory.
 const SINGLE_REQUEST_MAX: usize = 256 << 20;
 
 #[global_allocator]

@@ -1,7 +1,8 @@
-//! Random changes to inputs: bytes are changed, removed, copied and moved, and lengths are falsified.
+//! Random changes to inputs: bytes are changed, removed, copied and moved, and lengths are
+//! falsified.
 //!
-//! Changes of single bytes mostly break the first length field. Inputs with a known structure are therefore also taken
-//! apart, changed in one part, and reassembled with correct lengths.
+//! Changes of single bytes mostly break the first length field. Inputs with a known structure are
+//! therefore also taken apart, changed in one part, and reassembled with correct lengths.
 
 use super::structure::{InputPart, InputStructure};
 use crate::rng::SeededRng;

@@ -45,7 +45,8 @@ pub(super) fn of(
     (why, input)
 }
 
-/// Identifies a finding: the location of a panic, or the text of a broken check without its numbers.
+/// Identifies a finding: the location of a panic, or the text of a broken check without its
+/// numbers.
 fn kind(why: &str) -> String {
     let place = if why.starts_with("it panics at ") {
         why.split(": ").next().unwrap_or(why)

@@ -1,4 +1,5 @@
-//! The structure of inputs, so that one part can be changed while the lengths around it stay correct.
+//! The structure of inputs, so that one part can be changed while the lengths around it stay
+//! correct.
 
 use cluster::gossip::fuzzing::{blocks, split_delta};
 use prost::encoding::{decode_varint, encode_varint};
@@ -121,7 +122,8 @@ impl InputStructure {
     }
 }
 
-/// Splits protobuf fields. The head has the tag, the body has the value without its length. `before` becomes the first part.
+/// Splits protobuf fields. The head has the tag, the body has the value without its length.
+/// `before` becomes the first part.
 fn fields(mut rest: &[u8], before: Vec<u8>) -> Option<Vec<InputPart>> {
     let mut parts = Vec::new();
     if !before.is_empty() {

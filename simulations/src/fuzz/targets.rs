@@ -1,4 +1,5 @@
-//! The fuzz targets: everything that reads bytes from a peer or from an unauthenticated connection, and the nginx configuration converter.
+//! The fuzz targets: everything that reads bytes from a peer or from an unauthenticated connection,
+//! and the nginx configuration converter.
 
 mod converter;
 mod enrolment;
@@ -25,7 +26,8 @@ pub(super) struct FuzzTarget {
     /// Byte strings that are common in the format.
     pub(super) dictionary: &'static [&'static [u8]],
     pub(super) length_max: usize,
-    /// Additional memory in bytes that this target may use. A comment at the value gives the reason.
+    /// Additional memory in bytes that this target may use. A comment at the value gives the
+    /// reason.
     pub(super) extra_memory: usize,
     pub(super) open: fn() -> TargetReader,
 }

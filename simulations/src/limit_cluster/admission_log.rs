@@ -1,4 +1,5 @@
-//! Records the requests that a simulated cluster admitted, and those that a single ideal token bucket for all nodes would have admitted.
+//! Records the requests that a simulated cluster admitted, and those that a single ideal token
+//! bucket for all nodes would have admitted.
 
 use config::Rate;
 use std::time::Duration;
@@ -40,7 +41,8 @@ impl IdealBuckets {
         (self.rate, self.burst) = (rate.per_second(), burst as f64);
     }
 
-    /// Takes a token if there is one. Returns whether it did, and how long the bucket takes to be full.
+    /// Takes a token if there is one. Returns whether it did, and how long the bucket takes to be
+    /// full.
     pub(super) fn take(&mut self, caller: usize, now: Duration) -> (bool, Duration) {
         let (level, at) = &mut self.levels[caller];
         *level = (*level + (now - *at).as_secs_f64() * self.rate).min(self.burst);
@@ -94,7 +96,8 @@ impl AdmissionLog {
         self.ideal.between(from, to)
     }
 
-    /// The least and the greatest number of tokens in any window of `span` seconds between `from` and `to`.
+    /// The least and the greatest number of tokens in any window of `span` seconds between `from`
+    /// and `to`.
     pub(crate) fn windows(&self, span: f64, from: f64, to: f64) -> (f64, f64) {
         let tokens = &self.admitted.0;
         let (span, from) = (millis(span), millis(from));

@@ -76,7 +76,8 @@ impl LimitCluster {
         granted
     }
 
-    /// Whether the limit grants the request at once. If the owner of the key decides, its reply is counted when it arrives.
+    /// Whether the limit grants the request at once. If the owner of the key decides, its reply is
+    /// counted when it arrives.
     fn decide(&mut self, caller: usize, at: usize, refused_elsewhere: bool) -> bool {
         let (now, key) = (self.start + self.now, self.keys[caller]);
         let node = &mut self.nodes[at];
@@ -153,7 +154,8 @@ impl LimitCluster {
         self.nodes.iter().for_each(|node| node.policy.carry_debt());
     }
 
-    /// Charges the first caller `cost` additional tokens at node `at`, which has admitted its request.
+    /// Charges the first caller `cost` additional tokens at node `at`, which has admitted its
+    /// request.
     pub(crate) fn charge(&self, at: usize, cost: u64) {
         let node = &self.nodes[at];
         node.limiter.charge(

@@ -1,6 +1,7 @@
 //! Copies the source of a clone, and applies all deliberate mistakes to the copy.
 //!
-//! Each mistake is behind a switch that the variable `SHOAL_PLANTED` turns on, so that one build serves for all of them.
+//! Each mistake is behind a switch that the variable `SHOAL_PLANTED` turns on, so that one build
+//! serves for all of them.
 
 #![expect(
     clippy::disallowed_methods,

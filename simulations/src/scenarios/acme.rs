@@ -1,7 +1,9 @@
-//! Three complete nodes get a certificate by ACME and renew it twice. The first renewal happens during a partition and a power failure. The
-//! second is advised by the CA, which then asks the nodes to retry later, and all nodes are killed meanwhile.
+//! Three complete nodes get a certificate by ACME and renew it twice. The first renewal happens
+//! during a partition and a power failure. The second is advised by the CA, which then asks the
+//! nodes to retry later, and all nodes are killed meanwhile.
 //!
-//! Private keys are not derived from the seed, so two runs of a seed have the same faults but send different bytes.
+//! Private keys are not derived from the seed, so two runs of a seed have the same faults but send
+//! different bytes.
 
 mod authority;
 
@@ -37,7 +39,8 @@ const AUTHORITY: &str = "ca";
 const FILE: &str = "/etc/shoal.toml";
 const TLS_PORT: u16 = 8443;
 
-/// The time from which every running node must present a valid certificate. The run ends at `ENDS` at the latest.
+/// The time from which every running node must present a valid certificate. The run ends at `ENDS`
+/// at the latest.
 const SERVED_FROM: Duration = Duration::from_secs(30);
 const ENDS: Duration = Duration::from_secs(1_200);
 
@@ -49,7 +52,8 @@ const CLOCKS: Duration = Duration::from_secs(21);
 struct Handshakes {
     good: usize,
     failed: Vec<String>,
-    /// Whether all nodes have presented the certificate that was issued after the CA's `Retry-After` delay.
+    /// Whether all nodes have presented the certificate that was issued after the CA's
+    /// `Retry-After` delay.
     is_renewed_twice: bool,
 }
 
@@ -95,7 +99,8 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let seen = Arc::<Mutex<Handshakes>>::default();
     sim.client("caller", call(authority.clone(), seen.clone()));
 
-    // When the authority has asked to wait, all nodes lose power at once, so that only their disks know of it.
+    // When the authority has asked to wait, all nodes lose power at once, so that only their disks
+    // know of it.
     let mut are_killed = false;
     let ended = loop {
         sim_cluster.advance(&mut sim);
@@ -192,7 +197,8 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     (summary.clone(), broken.collect())
 }
 
-/// Plans the faults. When the first renewal is due, one node is partitioned from the others and possibly the CA, and one loses power.
+/// Plans the faults. When the first renewal is due, one node is partitioned from the others and
+/// possibly the CA, and one loses power.
 fn plan(rng: &mut SeededRng) -> ClusterPlan {
     let due = LIFETIME * 2 / 3;
     let alone = NODES[rng.between(0..=2) as usize];

@@ -1,5 +1,6 @@
-//! Four to seven whole nodes in two or three regions, whose routes have a cache. Callers with several API keys read at all nodes, and
-//! operators change and purge what they read, while nodes are cut off and killed, endpoints are lost and clocks jump.
+//! Four to seven whole nodes in two or three regions, whose routes have a cache. Callers with
+//! several API keys read at all nodes, and operators change and purge what they read, while nodes
+//! are cut off and killed, endpoints are lost and clocks jump.
 
 mod caller;
 mod endpoint;
@@ -28,13 +29,15 @@ const ENDPOINTS: [&str; 3] = ["shop-1", "shop-2", "shop-3"];
 
 const TICK: Duration = Duration::from_millis(10);
 
-/// The cached routes that callers read. There are few resources, so that each is read often at each node.
+/// The cached routes that callers read. There are few resources, so that each is read often at each
+/// node.
 const PAGES: [Page; 4] = [Page::Own, Page::Plain, Page::Varied, Page::Brief];
 const ITEMS: usize = 3;
 
 const CALLERS_PER_NODE: usize = 3;
 
-/// The time by which all faults have ended. No data changes later, because that would hide a purge that a node has missed.
+/// The time by which all faults have ended. No data changes later, because that would hide a purge
+/// that a node has missed.
 const HEALED: Duration = Duration::from_secs(22);
 
 /// The resource whose purge is lost in half of the runs.
@@ -43,8 +46,8 @@ const LOST: Resource = Resource {
     item: 0,
 };
 
-/// The period in which a node that has lost a purge gets no requests, until it has reconnected to its peers. It would otherwise fetch all
-/// responses from the endpoint itself.
+/// The period in which a node that has lost a purge gets no requests, until it has reconnected to
+/// its peers. It would otherwise fetch all responses from the endpoint itself.
 const RETURNING: Range<Duration> = HEALED..HEALED.saturating_add(Duration::from_secs(3));
 
 /// How long callers go on after all nodes must have caught up.
@@ -126,7 +129,8 @@ async fn call(
     }
 }
 
-/// Generates the nodes. The first two regions have two or three each, which share cached responses. A third region, if any, has one.
+/// Generates the nodes. The first two regions have two or three each, which share cached responses.
+/// A third region, if any, has one.
 fn draw_nodes(rng: &mut SeededRng) -> ClusterPlan {
     let sizes = [2 + rng.below(2), 2 + rng.below(2), rng.below(2)];
     let places = (0..).zip(sizes).flat_map(|(region, size)| {
@@ -183,7 +187,8 @@ fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Change> {
     changes
 }
 
-/// Generates the partitions. The last one is long and ends last. Earlier ones may be too short for a node to notice.
+/// Generates the partitions. The last one is long and ends last. Earlier ones may be too short for
+/// a node to notice.
 fn draw_cuts(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Fault> {
     let mut cuts = vec![Fault {
         kind: draw_cut(rng, plan),
@@ -228,7 +233,8 @@ fn draw_cut(rng: &mut SeededRng, plan: &ClusterPlan) -> FaultKind {
     FaultKind::cut(what, from, to, rng.one_in(4))
 }
 
-/// Generates node kills, at most one for each node. Each happens during or soon after a data change, mostly at the node that handles it.
+/// Generates node kills, at most one for each node. Each happens during or soon after a data
+/// change, mostly at the node that handles it.
 fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Vec<Fault> {
     let mut kills: Vec<Fault> = Vec::new();
     for _ in 0..rng.between(1..=3) {
@@ -259,8 +265,9 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
     kills
 }
 
-/// A node that is cut off answers a write, and is killed with the only copy of its purge. It returns to peers that have the old responses.
-/// Returns that node, unless all nodes of the drawn region end for other reasons.
+/// A node that is cut off answers a write, and is killed with the only copy of its purge. It
+/// returns to peers that have the old responses. Returns that node, unless all nodes of the drawn
+/// region end for other reasons.
 fn add_lost_purge(
     rng: &mut SeededRng,
     plan: &mut ClusterPlan,
@@ -281,7 +288,8 @@ fn add_lost_purge(
     );
     let [parted, due, killed] =
         [1_500, 1_400, 400].map(|millis| HEALED - Duration::from_millis(millis));
-    // A new node is sent all earlier purges and makes them anew, so one of the same resource would replace the lost one.
+    // A new node is sent all earlier purges and makes them anew, so one of the same resource would
+    // replace the lost one.
     let Resource { page, item } = LOST;
     changes.retain(|change| !change.scope.covers(LOST));
     changes.push(Change::new(

@@ -1,7 +1,9 @@
-//! Whole nodes that come and go, on networks that work only in part, while callers with valid keys stay below their limits.
+//! Whole nodes that come and go, on networks that work only in part, while callers with valid keys
+//! stay below their limits.
 //!
-//! A run installs a cluster and plays one or two episodes. `plan` draws them, `episodes` plays them with the operations of `run`,
-//! `network`, `operator` and `inspection`, and `promises` judges what they have written into the `ledger`.
+//! A run installs a cluster and plays one or two episodes. `plan` draws them, `episodes` plays them
+//! with the operations of `run`, `network`, `operator` and `inspection`, and `promises` judges what
+//! they have written into the `ledger`.
 
 mod balancer;
 mod episodes;

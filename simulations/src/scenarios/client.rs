@@ -1,4 +1,5 @@
-//! Clients of simulated nodes: connections from a simulated host, single requests, and the admin API.
+//! Clients of simulated nodes: connections from a simulated host, single requests, and the admin
+//! API.
 
 use crate::history::{Id, RequestOutcome};
 use bytes::Bytes;
@@ -58,7 +59,8 @@ pub(super) async fn exchange(
     }
 }
 
-/// Whether a node has shed the request to protect an overloaded service. The response to `HEAD` does not show this.
+/// Whether a node has shed the request to protect an overloaded service. The response to `HEAD`
+/// does not show this.
 pub(super) fn is_overload_refusal(answer: &RequestOutcome) -> bool {
     matches!(
         answer,

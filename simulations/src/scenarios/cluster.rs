@@ -1,4 +1,5 @@
-//! Clusters of whole nodes in regions: hosts, starts and restarts, and faults. All cluster scenarios use this.
+//! Clusters of whole nodes in regions: hosts, starts and restarts, and faults. All cluster
+//! scenarios use this.
 
 pub(super) mod key_operator;
 pub(super) mod operator;
@@ -66,7 +67,8 @@ pub(super) const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 /// Greatest error of the wall clock when a node starts, in microseconds and in both directions.
 const CLOCK: u64 = 10_000_000;
 
-/// The address under which the other nodes know a node: it looks like another process on the same machine.
+/// The address under which the other nodes know a node: it looks like another process on the same
+/// machine.
 pub(super) fn loopback(number: usize) -> IpAddr {
     Ipv4Addr::new(
         127,
@@ -77,13 +79,15 @@ pub(super) fn loopback(number: usize) -> IpAddr {
     .into()
 }
 
-/// When a node read its file again, and the revision that it serves since then; `None` if it refused the file.
+/// When a node read its file again, and the revision that it serves since then; `None` if it
+/// refused the file.
 type FileRead = (Duration, Option<Revision>);
 
 /// Directory for the state of a node.
 pub(super) const STATE: &str = "/var/lib/shoal";
 
-/// The beginning of a node's file: its name and region, its cluster, and a listener, whose table is the last.
+/// The beginning of a node's file: its name and region, its cluster, and a listener, whose table is
+/// the last.
 pub(super) fn node_sections(plan: &ClusterPlan, node: usize) -> String {
     format!(
         r#"
@@ -107,7 +111,8 @@ pub(super) fn node_sections(plan: &ClusterPlan, node: usize) -> String {
     )
 }
 
-/// A simulation of at most an hour, without hosts. Hosts outside the regions are near to all others.
+/// A simulation of at most an hour, without hosts. Hosts outside the regions are near to all
+/// others.
 pub(super) fn new_simulation(seed: u64, tick: Duration, latencies: Latencies) -> Sim<'static> {
     turmoil::Builder::new()
         .epoch(SystemTime::UNIX_EPOCH + shim::EPOCH)
@@ -345,7 +350,8 @@ pub(super) struct SimCluster {
     active: ActiveFaults,
     /// Draws which unsynced writes a power cut loses.
     power: SeededRng,
-    /// The original file of each node, the number of edits so far, and the current percentage of its limits.
+    /// The original file of each node, the number of edits so far, and the current percentage of
+    /// its limits.
     written: Vec<String>,
     edits: u32,
     percent: u64,
@@ -504,7 +510,8 @@ impl SimCluster {
     pub(super) fn kill(&mut self, sim: &mut Sim<'_>, node: usize, power: bool) {
         let machine = &self.machines[node];
         machine.up.store(false, Relaxed);
-        // turmoil drops the node's tasks, which may still write. A killed process does not, so the disk is restored afterwards.
+        // turmoil drops the node's tasks, which may still write. A killed process does not, so the
+        // disk is restored afterwards.
         let left = machine
             .world
             .surviving_files(power.then_some(&mut self.power));

@@ -1,8 +1,10 @@
-//! Five whole nodes with `concurrent = 10`, and three tenants. The endpoint counts what each of them has in flight.
+//! Five whole nodes with `concurrent = 10`, and three tenants. The endpoint counts what each of
+//! them has in flight.
 //!
-//! The tenant `flood` sends three times the limit: to all nodes, then to one, to another, and to all again while a node is killed and
-//! restarted. `holder` occupies all its slots at the node that is killed, and then needs them at another. `modest` stays below the limit
-//! and sends its requests round robin. The seed decides the regions, the node that is killed, and how long requests last.
+//! The tenant `flood` sends three times the limit: to all nodes, then to one, to another, and to
+//! all again while a node is killed and restarted. `holder` occupies all its slots at the node that
+//! is killed, and then needs them at another. `modest` stays below the limit and sends its requests
+//! round robin. The seed decides the regions, the node that is killed, and how long requests last.
 
 use super::{
     client::{connect, exchange},
@@ -49,13 +51,13 @@ const ENDPOINT_PORT: u16 = 9000;
 
 const PLACES: u64 = 10;
 const AT_ONCE_MAX: u64 = PLACES + NODES.len() as u64 - 1;
-/// The most requests in flight allowed after the restart: those that four nodes admit, plus the fifth of the limit that the restarted node
-/// uses until it is assigned a share.
+/// The most requests in flight allowed after the restart: those that four nodes admit, plus the
+/// fifth of the limit that the restarted node uses until it is assigned a share.
 const RESTART_MAX: u64 = AT_ONCE_MAX - 1 + PLACES / NODES.len() as u64;
 const RETURNED_WITHIN: Duration = Duration::from_secs(10);
 
-/// When the callers start. The next constants say when the tenant `flood` moves (to one node, to another, and back to all), when the node
-/// is killed and restarted, and when the run ends.
+/// When the callers start. The next constants say when the tenant `flood` moves (to one node, to
+/// another, and back to all), when the node is killed and restarted, and when the run ends.
 const BEGINS: Duration = Duration::from_secs(5);
 const MOVES: [Duration; 3] = [
     Duration::from_secs(8),
@@ -343,7 +345,8 @@ impl TenantCaller {
         }
     }
 
-    /// Sends a request that takes the endpoint the time `lasts`, and returns its status. `None` if the node does not answer.
+    /// Sends a request that takes the endpoint the time `lasts`, and returns its status. `None` if
+    /// the node does not answer.
     async fn ask(&mut self, node: usize, lasts: Duration) -> Option<StatusCode> {
         let request = Request::get("/")
             .header(header::HOST, "shop.example")

@@ -1,8 +1,10 @@
-//! A whole cluster whose nodes are cut off from each other, crash and come back, while callers send requests to all of them.
+//! A whole cluster whose nodes are cut off from each other, crash and come back, while callers send
+//! requests to all of them.
 //!
-//! Each node has its own address, disk and wall clock. Each region has an endpoint, which its nodes prefer. An operator
-//! at each node polls the members twice per second. Faults come in episodes: some last until all nodes must have
-//! noticed, others are too short for that. After the last fault the cluster gets the time in which it has to recover.
+//! Each node has its own address, disk and wall clock. Each region has an endpoint, which its nodes
+//! prefer. An operator at each node polls the members twice per second. Faults come in episodes:
+//! some last until all nodes must have noticed, others are too short for that. After the last fault
+//! the cluster gets the time in which it has to recover.
 //! Then the operators poll once more, and the nodes drain.
 
 mod caller;

@@ -1,5 +1,6 @@
-//! Three to five whole nodes in two regions, whose operators change documents that depend on each other, while the regions are cut apart,
-//! nodes are killed and clocks are wrong. After the last fault, one more node starts with an empty disk.
+//! Three to five whole nodes in two regions, whose operators change documents that depend on each
+//! other, while the regions are cut apart, nodes are killed and clocks are wrong. After the last
+//! fault, one more node starts with an empty disk.
 
 pub(super) mod crashing_change;
 mod ledger;
@@ -23,7 +24,8 @@ const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const NEWCOMER: &str = "new";
 const ENDPOINTS: [&str; 2] = ["shop-1", "shop-2"];
 
-/// For each region, a document that is applied once during the partition and conflicts with no other.
+/// For each region, a document that is applied once during the partition and conflicts with no
+/// other.
 const OF_REGIONS: [&str; 2] = ["east", "west"];
 
 const TICK: Duration = Duration::from_millis(10);
@@ -36,7 +38,8 @@ const LAST_CHANGE: Duration = Duration::from_secs(27);
 
 const RANDOM_CHANGES: usize = 20;
 
-/// Pairs of conflicting changes. The two changes of one pair are made on opposite sides of the partition.
+/// Pairs of conflicting changes. The two changes of one pair are made on opposite sides of the
+/// partition.
 const CLASHES: [[(&str, Action); 2]; 4] = [
     [
         ("shop", Action::Remove),
@@ -231,7 +234,8 @@ fn draw_action(rng: &mut SeededRng, spared: &[(&str, Action)]) -> (&'static str,
     (document, action)
 }
 
-/// Generates node kills, at most two for each node, because after three unclean exits a node reverts to an earlier configuration.
+/// Generates node kills, at most two for each node, because after three unclean exits a node
+/// reverts to an earlier configuration.
 fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Vec<Fault> {
     let mut kills: Vec<Fault> = Vec::new();
     if rng.one_in(3) {

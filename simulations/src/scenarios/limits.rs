@@ -1,7 +1,8 @@
-//! Runs one rate limit in simulated clusters, and prints a table that compares guaranteed and measured values.
+//! Runs one rate limit in simulated clusters, and prints a table that compares guaranteed and
+//! measured values.
 //!
-//! Each group of rows is a [`LimitCluster`], which runs the production types on a simulated network without nodes. The
-//! table is the trace. `docs/how/limits.md` gives the reasons for the bounds.
+//! Each group of rows is a [`LimitCluster`], which runs the production types on a simulated network
+//! without nodes. The table is the trace. `docs/how/limits.md` gives the reasons for the bounds.
 
 mod costs;
 mod weeks;
@@ -151,7 +152,8 @@ impl MeasurementTable<'_> {
     }
 
     fn overload(&mut self, what: &str, nodes: usize, regions: usize, network: LimitNetworkOptions) {
-        // With fewer than 20 tokens per second for each node, random variation is larger than the error of the limit.
+        // With fewer than 20 tokens per second for each node, random variation is larger than the
+        // error of the limit.
         let rate = 1_000_u64.max(20 * nodes as u64);
         let burst = rate / 10;
         let asked = 4.0 * rate as f64;
@@ -183,7 +185,8 @@ impl MeasurementTable<'_> {
         );
     }
 
-    /// With about one token per second for each node, leases are portions of the requests instead of rates.
+    /// With about one token per second for each node, leases are portions of the requests instead
+    /// of rates.
     fn few_tokens_per_node(&mut self, nodes: usize, regions: usize) {
         let mut cluster = LimitCluster::new(LimitClusterSetup {
             rate: per_second(100),
@@ -207,7 +210,8 @@ impl MeasurementTable<'_> {
         );
     }
 
-    /// A caller far below the limit that uses one node after the other, for longer than an empty bucket takes to fill.
+    /// A caller far below the limit that uses one node after the other, for longer than an empty
+    /// bucket takes to fill.
     fn one_node_after_the_other(&mut self) {
         for (rate, burst, asked, seconds_played) in [(10, 100, 6.0, 60.0), (100, 100, 60.0, 30.0)] {
             let mut cluster = LimitCluster::new(LimitClusterSetup {
@@ -258,7 +262,8 @@ impl MeasurementTable<'_> {
         }
     }
 
-    /// One caller at random nodes, with at least a second between two requests, so that nodes have told each other of the last one.
+    /// One caller at random nodes, with at least a second between two requests, so that nodes have
+    /// told each other of the last one.
     fn sequential(&mut self, nodes: usize, regions: usize) {
         let rate = Rate {
             count: 5,
@@ -285,8 +290,9 @@ impl MeasurementTable<'_> {
         if regions == 1 {
             self.row(&what, "decided otherwise", 0.0..=0.0, f64::from(wrong));
         }
-        // State from another region is as old as the latency. A token that became available less than a tenth of a
-        // second ago may therefore be granted to the next request only, or not before the end.
+        // State from another region is as old as the latency. A token that became available less
+        // than a tenth of a second ago may therefore be granted to the next request only, or not
+        // before the end.
         let fewer = cluster.log.ideal(0.0, 300.0) - cluster.log.admitted(0.0, 300.0);
         self.row(&what, "fewer than one bucket admits", 0.0..=1.0, fewer);
     }
@@ -403,7 +409,8 @@ impl MeasurementTable<'_> {
         );
     }
 
-    /// The worst case: one region uses the whole rate when all regions are cut off, and then all want it.
+    /// The worst case: one region uses the whole rate when all regions are cut off, and then all
+    /// want it.
     fn isolated(&mut self, regions: usize) {
         let mut cluster = self.cluster(30, regions, RELIABLE);
         let one: RequestRate =
@@ -462,7 +469,8 @@ impl MeasurementTable<'_> {
         );
     }
 
-    /// The owners of all regions and three other nodes die, which the others notice after two seconds.
+    /// The owners of all regions and three other nodes die, which the others notice after two
+    /// seconds.
     fn owners_die(&mut self) {
         let mut cluster = self.cluster(30, 3, RELIABLE);
         let load = evenly(3_000.0, 30);
@@ -580,7 +588,8 @@ impl MeasurementTable<'_> {
             cluster.log.admitted(26.0, 40.0) / 28_000.0,
         );
     }
-    /// Two of three regions cannot reach each other, or only in one direction. The third relays their messages.
+    /// Two of three regions cannot reach each other, or only in one direction. The third relays
+    /// their messages.
     fn cut_in_part(&mut self) {
         for (what, one_way) in [
             ("two of three regions cannot reach each other", false),
@@ -640,7 +649,8 @@ impl MeasurementTable<'_> {
         );
     }
 
-    /// Half of the requests are refused for another reason after the limit has granted them, and give their tokens back.
+    /// Half of the requests are refused for another reason after the limit has granted them, and
+    /// give their tokens back.
     fn refused_elsewhere(&mut self) {
         let mut cluster = LimitCluster::new(LimitClusterSetup {
             refused_elsewhere: 500,
@@ -653,7 +663,8 @@ impl MeasurementTable<'_> {
         self.row(what, "the least of any ten", 0.98..=1.02, least / 10_000.0);
     }
 
-    /// Like `refused_elsewhere`, but with a single node, where the tokens return to the node's own bucket.
+    /// Like `refused_elsewhere`, but with a single node, where the tokens return to the node's own
+    /// bucket.
     fn refused_elsewhere_alone(&mut self) {
         let mut cluster = LimitCluster::new(LimitClusterSetup {
             refused_elsewhere: 500,
@@ -669,7 +680,8 @@ impl MeasurementTable<'_> {
         );
     }
 
-    /// Refused callers retry up to five times, so that there are several times as many requests as callers want.
+    /// Refused callers retry up to five times, so that there are several times as many requests as
+    /// callers want.
     fn retrying_callers(&mut self) {
         let mut cluster = LimitCluster::new(LimitClusterSetup {
             retries: 5,
@@ -756,7 +768,8 @@ impl MeasurementTable<'_> {
         );
     }
 
-    /// Every ten seconds each node gets two requests, all in the same millisecond, so that no node knows what the others admit.
+    /// Every ten seconds each node gets two requests, all in the same millisecond, so that no node
+    /// knows what the others admit.
     fn strict(&mut self, network: LimitNetworkOptions, least: f64) {
         let strict = Some(StrictMode {
             within: StrictScope::Cluster,
@@ -810,7 +823,8 @@ impl MeasurementTable<'_> {
         );
     }
 
-    /// All nodes share the quota of a day. After a partition each side continues with what was left.
+    /// All nodes share the quota of a day. After a partition each side continues with what was
+    /// left.
     fn quotas(&mut self) {
         let cluster = |quota, network| {
             LimitCluster::new(LimitClusterSetup {

@@ -1,7 +1,7 @@
 //! Links between peers on the simulated network, without the rest of a node.
 //!
-//! Three nodes dial each other at once. Each pair must end up with one link that carries gossip in both directions, and
-//! the seed must determine everything.
+//! Three nodes dial each other at once. Each pair must end up with one link that carries gossip in
+//! both directions, and the seed must determine everything.
 
 use crate::{
     rng::SeededRng,
@@ -290,7 +290,8 @@ fn nodes_that_dial_each_other_have_one_working_link_per_pair() {
 fn the_seed_determines_every_byte_between_peers() {
     let trace = |seed| {
         let whole = crate::run_on_new_thread(seed, move || run(seed, Duration::from_secs(3))).trace;
-        // The order in which a stopped host drops its connections does not depend on the code under test.
+        // The order in which a stopped host drops its connections does not depend on the code under
+        // test.
         whole
             .split("   3000.000")
             .next()

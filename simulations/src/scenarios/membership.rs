@@ -1,9 +1,10 @@
 //! Many members with gossip only: convergence times and traffic.
 //!
-//! All members start within three seconds and dial the same one. After a quiet phase the cluster is restarted three
-//! times, one member after the other in each region, the last time without goodbyes. Then all representatives of a
-//! region die at once and come back, a region is cut off and returns, and new members join, each through a member of
-//! another region that is no representative. Each phase is measured until every running member sees exactly the running
+//! All members start within three seconds and dial the same one. After a quiet phase the cluster is
+//! restarted three times, one member after the other in each region, the last time without
+//! goodbyes. Then all representatives of a region die at once and come back, a region is cut off
+//! and returns, and new members join, each through a member of another region that is no
+//! representative. Each phase is measured until every running member sees exactly the running
 //! members alive, with their current generations. The table of these measurements is the trace.
 
 use crate::{
@@ -47,7 +48,8 @@ const QUIET: Duration = Duration::from_secs(20);
 const GOODBYE: Duration = Duration::from_secs(1);
 const DOWN: Duration = Duration::from_millis(500);
 
-/// Time between two restarts in a region. It is shorter in large regions, so that all members are restarted within [`RESTARTED_WITHIN`].
+/// Time between two restarts in a region. It is shorter in large regions, so that all members are
+/// restarted within [`RESTARTED_WITHIN`].
 const STRIDE: Duration = Duration::from_secs(1);
 const RESTARTED_WITHIN: Duration = Duration::from_secs(90);
 
@@ -583,7 +585,8 @@ impl GossipCluster {
         }
     }
 
-    /// Describes the first wrong view, if any. Regions in `apart` see only each other, and so do the remaining ones.
+    /// Describes the first wrong view, if any. Regions in `apart` see only each other, and so do
+    /// the remaining ones.
     fn wrong_view(&self, apart: &[Arc<str>]) -> Option<String> {
         let side = |slot: &MemberSlot| apart.contains(&slot.sender.region);
         for slot in &self.slots {

@@ -1,9 +1,11 @@
-//! Checks the gateway's guarantees (promises) across combinations of features. One to three nodes serve routes with random features to
-//! callers of all kinds, while operators administer the cluster.
+//! Checks the gateway's guarantees (promises) across combinations of features. One to three nodes
+//! serve routes with random features to callers of all kinds, while operators administer the
+//! cluster.
 //!
-//! `plan` generates a random run from `features`, and `texts` writes its configuration. `caller`, `endpoint`, `ext_proc`, `issuer` and
-//! `operator` carry out the run and record it in the `ledger`, which `promises` checks. `routes` is their simple model of the
-//! configuration. `known` lists failures that are not fixed yet, and `coverage` counts the combinations that were tested.
+//! `plan` generates a random run from `features`, and `texts` writes its configuration. `caller`,
+//! `endpoint`, `ext_proc`, `issuer` and `operator` carry out the run and record it in the `ledger`,
+//! which `promises` checks. `routes` is their simple model of the configuration. `known` lists
+//! failures that are not fixed yet, and `coverage` counts the combinations that were tested.
 
 mod caller;
 mod calls;
@@ -46,7 +48,8 @@ use std::{
     time::Duration,
 };
 
-/// The names of the nodes. The third is in another region. The fourth runs only once an operator has added it.
+/// The names of the nodes. The third is in another region. The fourth runs only once an operator
+/// has added it.
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
 const TICK: Duration = Duration::from_millis(10);
@@ -167,7 +170,8 @@ fn play(
     }
 }
 
-/// Checks the recorded run. Returns a summary, and the first violation with each symptom that is not a known failure.
+/// Checks the recorded run. Returns a summary, and the first violation with each symptom that is
+/// not a known failure.
 fn judge(ledger: &Ledger) -> (String, Vec<Violation>) {
     let mut known = BTreeSet::new();
     let mut new = BTreeMap::<(Promise, &str), Finding>::new();

@@ -1,6 +1,8 @@
-//! Complete nodes of one region proxy to a service that has an `overload` policy, while callers send three times its capacity.
+//! Complete nodes of one region proxy to a service that has an `overload` policy, while callers
+//! send three times its capacity.
 //!
-//! Seeds take the [`CASES`] in turn. They also decide when requests come, whether from one address or from many, and the details of a fault.
+//! Seeds take the [`CASES`] in turn. They also decide when requests come, whether from one address
+//! or from many, and the details of a fault.
 
 use super::{
     cluster::{
@@ -46,11 +48,13 @@ const CASES: [(usize, Option<SpikeFault>); 5] = [
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SpikeFault {
-    /// Two groups of nodes do not hear each other for the rest of the spike. Both reach the service.
+    /// Two groups of nodes do not hear each other for the rest of the spike. Both reach the
+    /// service.
     Cut,
     /// The node that makes the region's overload decisions is killed, and does not come back.
     DeciderLoss,
-    /// The nodes start after the spike has begun, so none has measured the service under normal load. The service has `latency`.
+    /// The nodes start after the spike has begun, so none has measured the service under normal
+    /// load. The service has `latency`.
     Start,
 }
 
@@ -62,7 +66,8 @@ const ENDPOINT_PORT: u16 = 9000;
 /// The time of the first request, by which the nodes have found each other.
 const FIRST_REQUEST: Duration = Duration::from_secs(4);
 
-/// How long it is calm before the spike, how long the spike is judged, and how long it is calm afterwards.
+/// How long it is calm before the spike, how long the spike is judged, and how long it is calm
+/// afterwards.
 const BEFORE: Duration = Duration::from_secs(8);
 const JUDGED: Duration = Duration::from_secs(6);
 const AFTER: Duration = Duration::from_secs(6);
@@ -70,7 +75,8 @@ const AFTER: Duration = Duration::from_secs(6);
 /// The time after a fault that is not judged.
 const FAULT_SETTLING: Duration = Duration::from_secs(5);
 
-/// Above this many nodes the operators poll rarely, because lists of members would cost more than the requests.
+/// Above this many nodes the operators poll rarely, because lists of members would cost more than
+/// the requests.
 const POLLED_OFTEN_MAX: usize = 20;
 
 /// The time limit of a run, after which it counts as hung.
@@ -82,7 +88,8 @@ const DRAIN_OPTIONS: DrainOptions = DrainOptions {
     access_log: None,
 };
 
-/// Callers do not use the common record, so only the invariants about drains, panics and threads apply.
+/// Callers do not use the common record, so only the invariants about drains, panics and threads
+/// apply.
 const PROMISES: GatewayPromises = GatewayPromises {
     rate_per_second: 1,
     burst: 1,
@@ -102,7 +109,8 @@ struct OverloadPlan {
     callers: u32,
 }
 
-/// Runs the seed's case, with `nodes` in place of its own number if that is given. The last value is a summary.
+/// Runs the seed's case, with `nodes` in place of its own number if that is given. The last value
+/// is a summary.
 pub(super) fn run(
     seed: u64,
     nodes: Option<usize>,
@@ -300,7 +308,8 @@ fn draw(nodes: usize, fault: Option<SpikeFault>, rng: &mut SeededRng) -> Overloa
     }
 }
 
-/// Returns the node that makes the region's overload decisions: the oldest member in the latest poll.
+/// Returns the node that makes the region's overload decisions: the oldest member in the latest
+/// poll.
 fn decider(plan: &ClusterPlan, findings: &ClusterFindings) -> usize {
     let members = findings
         .polls

@@ -1,6 +1,8 @@
-//! Three complete nodes store requests in a queue, while they are killed and lose power, their disks fill up, and the endpoint is down.
+//! Three complete nodes store requests in a queue, while they are killed and lose power, their
+//! disks fill up, and the endpoint is down.
 //!
-//! Each caller stays at one node and is a `group` of its own. The endpoint fails some messages once, and refuses some for good.
+//! Each caller stays at one node and is a `group` of its own. The endpoint fails some messages
+//! once, and refuses some for good.
 
 use super::{
     client::{connect, exchange},
@@ -175,7 +177,8 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     (summary.clone(), broken.collect())
 }
 
-/// Plans one fault every two seconds. The first is a power failure while the endpoint is down, so that there is a backlog to lose.
+/// Plans one fault every two seconds. The first is a power failure while the endpoint is down, so
+/// that there is a backlog to lose.
 fn plan(rng: &mut SeededRng) -> ClusterPlan {
     let at = |seconds| BEGINS + Duration::from_secs(seconds);
     let mut faults = vec![Fault {
@@ -217,7 +220,8 @@ fn plan(rng: &mut SeededRng) -> ClusterPlan {
     }
 }
 
-/// Returns the body of a request. Some bodies are longer than a disk sector, so that a write can be torn.
+/// Returns the body of a request. Some bodies are longer than a disk sector, so that a write can be
+/// torn.
 fn body((caller, number): Sent) -> Bytes {
     format!("{caller}.{number} ")
         .repeat(number as usize % 7 * 60)

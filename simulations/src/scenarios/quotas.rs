@@ -1,7 +1,9 @@
-//! Five whole nodes with a quota of which tenants have used half. One, two and then all nodes are restarted.
+//! Five whole nodes with a quota of which tenants have used half. One, two and then all nodes are
+//! restarted.
 //!
-//! After each restart, as soon as all nodes are ready, a tenant sends requests to the nodes in turn until all of them refuse it. The seed
-//! decides the regions, which nodes stop and how, and when each starts again.
+//! After each restart, as soon as all nodes are ready, a tenant sends requests to the nodes in turn
+//! until all of them refuse it. The seed decides the regions, which nodes stop and how, and when
+//! each starts again.
 
 use super::{
     client::{connect, exchange},
@@ -32,7 +34,8 @@ use tokio::time::sleep;
 
 const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// A plan has a host for the endpoints of each region. They stay idle, because the route answers by itself.
+/// A plan has a host for the endpoints of each region. They stay idle, because the route answers by
+/// itself.
 const ENDPOINTS: [&str; 2] = ["shop-1", "shop-2"];
 
 const FILE: &str = "/etc/shoal.toml";
@@ -43,11 +46,13 @@ const LEFT: usize = QUOTA / 2;
 /// How many nodes are restarted together.
 const ROUNDS: [usize; 3] = [1, 2, 5];
 
-/// The time of the first restart. By then each tenant has used half of its quota, and the nodes have saved the counts.
+/// The time of the first restart. By then each tenant has used half of its quota, and the nodes
+/// have saved the counts.
 const FIRST_ROUND: Duration = Duration::from_secs(14);
 const ROUND_INTERVAL: Duration = Duration::from_secs(9);
 
-/// The time within which a restarted node must be ready: the five seconds that the manual states, plus time for the caller to notice.
+/// The time within which a restarted node must be ready: the five seconds that the manual states,
+/// plus time for the caller to notice.
 const READY_WITHIN: Duration = Duration::from_millis(5_300);
 
 const DRAIN_OPTIONS: DrainOptions = DrainOptions {
@@ -270,7 +275,8 @@ async fn connect_when_ready(nodes: [SocketAddr; 5]) -> Vec<SendRequest<Full<Byte
     connections
 }
 
-/// Sends a request as a tenant. Returns true for status 200, false for 429, and an error for anything else.
+/// Sends a request as a tenant. Returns true for status 200, false for 429, and an error for
+/// anything else.
 async fn is_served(
     connection: &mut SendRequest<Full<Bytes>>,
     path: &str,
@@ -303,7 +309,8 @@ async fn is_served(
     }
 }
 
-/// The configuration file of a node. The quota is weekly, because a run begins at the turn of a year and clocks are wrong by seconds.
+/// The configuration file of a node. The quota is weekly, because a run begins at the turn of a
+/// year and clocks are wrong by seconds.
 fn file(plan: &ClusterPlan, node: usize) -> String {
     format!(
         r#"{node_sections}

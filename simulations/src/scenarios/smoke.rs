@@ -1,7 +1,8 @@
 //! One node between a few callers and one service, on a network with latency and faults.
 //!
-//! The callers send small and large requests, with and without bodies, on new and on kept connections. After the last
-//! fault each caller sends one slow request, and the node is told to drain while these are in progress.
+//! The callers send small and large requests, with and without bodies, on new and on kept
+//! connections. After the last fault each caller sends one slow request, and the node is told to
+//! drain while these are in progress.
 
 mod body;
 mod caller;

@@ -1,6 +1,7 @@
 //! Tests of how long operations take, and of what happens just before a timer expires.
 //!
-//! On the real clock the results would depend on the machine's speed, so these tests use the simulated clock and are not end-to-end tests.
+//! On the real clock the results would depend on the machine's speed, so these tests use the
+//! simulated clock and are not end-to-end tests.
 
 mod site;
 
@@ -15,10 +16,12 @@ const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// The time that a request takes on the simulated network without any delay, including connection setup.
+/// The time that a request takes on the simulated network without any delay, including connection
+/// setup.
 const AT_ONCE: Duration = ms(20);
 
-/// Returns the configuration of a catch-all route to the endpoint, with the additional settings `keys`.
+/// Returns the configuration of a catch-all route to the endpoint, with the additional settings
+/// `keys`.
 fn forwarding(keys: &str) -> String {
     format!(
         "[service.up]\nendpoints = [\"http://{ENDPOINT}\"]\n[[route]]\nmatch = \"/**\"\n\

@@ -1,8 +1,9 @@
 //! An operator's own configuration in a simulated cluster with faults.
 //!
-//! The regions are those that the file names. Callers in each region send requests that match each route, at twice the
-//! rate that its limits allow. The report says what each limit admitted and may admit, which requests failed, and how
-//! long the cluster took to recover. The scene `spike` has other callers and another report, in `spiked_services`.
+//! The regions are those that the file names. Callers in each region send requests that match each
+//! route, at twice the rate that its limits allow. The report says what each limit admitted and may
+//! admit, which requests failed, and how long the cluster took to recover. The scene `spike` has
+//! other callers and another report, in `spiked_services`.
 
 mod caller;
 mod demand;
@@ -63,7 +64,8 @@ use tokio::time::sleep;
 /// The configuration that is used without `--config`.
 const EXAMPLE: &str = include_str!("../../two-regions.toml");
 
-/// Returns the example configuration, with host names for its endpoints and any extra settings that the scene needs.
+/// Returns the example configuration, with host names for its endpoints and any extra settings that
+/// the scene needs.
 fn example(scene: &Scene) -> String {
     let named = EXAMPLE
         .replace("127.0.0.1:9000", "eu.shop.internal:9000")
@@ -212,7 +214,8 @@ pub(crate) struct TrialReport {
     pub(crate) events: String,
 }
 
-/// Leaks a host name, because turmoil needs static names. The process runs one scenario, so the leak is bounded.
+/// Leaks a host name, because turmoil needs static names. The process runs one scenario, so the
+/// leak is bounded.
 fn host(name: String) -> &'static str {
     name.leak()
 }
@@ -594,7 +597,8 @@ pub(super) fn describe(
     }
 }
 
-/// Callers do not use the common record, so only the invariants about drains, panics and threads apply.
+/// Callers do not use the common record, so only the invariants about drains, panics and threads
+/// apply.
 const PROMISES: GatewayPromises = GatewayPromises {
     rate_per_second: 1,
     burst: 1,

@@ -1,8 +1,9 @@
-//! One node and a service whose endpoints crash, are slow, flap and are cut off, while an operator kills and stalls actors.
+//! One node and a service whose endpoints crash, are slow, flap and are cut off, while an operator
+//! kills and stalls actors.
 //!
-//! Callers send requests all the time, and the operator polls the admin API ten times per second. At least one endpoint
-//! has no fault. After the last fault, and the time that its effects may last, the operator polls once more, and the
-//! node drains.
+//! Callers send requests all the time, and the operator polls the admin API ten times per second.
+//! At least one endpoint has no fault. After the last fault, and the time that its effects may
+//! last, the operator polls once more, and the node drains.
 
 mod caller;
 mod endpoint;
@@ -64,8 +65,8 @@ const MIN_HEALTHY: usize = 3;
 
 /// Faults begin within this time from the start.
 const FAULTS_BEGIN_WITHIN: Duration = Duration::from_secs(5);
-/// Longest time that the effects of a fault last: the longest ejection with its jitter, the probes that a flapping
-/// endpoint has to pass, and the first requests to it.
+/// Longest time that the effects of a fault last: the longest ejection with its jitter, the probes
+/// that a flapping endpoint has to pass, and the first requests to it.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
 /// The time limit of a run, after which it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(60);

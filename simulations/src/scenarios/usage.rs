@@ -1,8 +1,9 @@
-//! Five complete nodes in two regions count the usage of a known load during a partition, a rolling restart, the removal of a node, the
-//! start of new pods, and a kill.
+//! Five complete nodes in two regions count the usage of a known load during a partition, a rolling
+//! restart, the removal of a node, the start of new pods, and a kill.
 //!
-//! The seed decides which node each event affects, and when the month ends. Callers keep sending while nodes drain. They pause only while
-//! the totals are fetched from all nodes, which must agree.
+//! The seed decides which node each event affects, and when the month ends. Callers keep sending
+//! while nodes drain. They pause only while the totals are fetched from all nodes, which must
+//! agree.
 
 mod caller;
 mod ledger;
@@ -64,7 +65,8 @@ fn play(run: &mut UsageRun, rng: &mut SeededRng, seed: u64) -> Result<(), String
     run.stop(running.remove(rng.below(running.len())))?;
     run.ask(&running)?;
 
-    // Every disk goes, so what the cluster still knows has been handed on, some of it several times.
+    // Every disk goes, so what the cluster still knows has been handed on, some of it several
+    // times.
     let renamed = rng.below(running.len());
     for (place, node) in running.iter_mut().enumerate() {
         run.stop(*node)?;

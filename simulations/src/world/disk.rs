@@ -17,7 +17,8 @@ use std::{
     time::Duration,
 };
 
-/// Directories exist if they contain a file. Reads and writes are traced, listings and stamps are not.
+/// Directories exist if they contain a file. Reads and writes are traced, listings and stamps are
+/// not.
 pub(crate) struct MemoryDisk {
     host: &'static str,
     trace: Trace,
@@ -25,7 +26,8 @@ pub(crate) struct MemoryDisk {
     faults: Arc<DiskFaults>,
     /// The file whose reading crashes the host.
     fatal: OnceLock<PathBuf>,
-    /// The files at the moment when reading the file `fatal` crashed the host. They are kept until the disk is restored.
+    /// The files at the moment when reading the file `fatal` crashed the host. They are kept until
+    /// the disk is restored.
     at_crash: Mutex<Option<DiskFiles>>,
 }
 
@@ -384,7 +386,8 @@ struct MemoryFile {
     files: Arc<Mutex<DiskFiles>>,
     faults: Arc<DiskFaults>,
     path: PathBuf,
-    /// Identifies the open file like an inode number, because its path may refer to another file by now.
+    /// Identifies the open file like an inode number, because its path may refer to another file by
+    /// now.
     identity: u64,
     is_ours: AtomicBool,
 }

@@ -10,7 +10,8 @@ use tokio::time::{Sleep, sleep};
 /// The most bytes of one write, so that a large write arrives bit by bit.
 const SEGMENT: usize = 4 << 10;
 
-/// How far a writer may be ahead of the line. Without this, each small message would wait for a timer.
+/// How far a writer may be ahead of the line. Without this, each small message would wait for a
+/// timer.
 const AHEAD_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Default)]

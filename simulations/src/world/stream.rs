@@ -1,4 +1,5 @@
-//! A connection of a simulated host. It traces what is read and written, and keeps to the host's limits on writes.
+//! A connection of a simulated host. It traces what is read and written, and keeps to the host's
+//! limits on writes.
 
 use super::{HostState, pacing::Pacing};
 use crate::{shim, trace::Hashed};
@@ -13,7 +14,8 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::TcpStream;
 
-/// The port for a listener with TLS. Its bytes depend on keys that do not come from the seed, so only their number is traced.
+/// The port for a listener with TLS. Its bytes depend on keys that do not come from the seed, so
+/// only their number is traced.
 pub(crate) const TLS_PORT: u16 = 8443;
 
 pub(super) struct SimStream {

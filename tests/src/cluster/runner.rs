@@ -44,7 +44,8 @@ impl NodeRunner {
         }
     }
 
-    /// Finds the node in memory by an address at which it listens, because a test may have wrapped its world in another.
+    /// Finds the node in memory by an address at which it listens, because a test may have wrapped
+    /// its world in another.
     pub(super) fn find_host(&mut self, address: SocketAddr) {
         self.host = Network::of_test().map(|network| {
             network
@@ -53,7 +54,8 @@ impl NodeRunner {
         });
     }
 
-    /// Ends the node and reserves its `addresses`. Its peers keep connecting to them, so no other test may get them.
+    /// Ends the node and reserves its `addresses`. Its peers keep connecting to them, so no other
+    /// test may get them.
     pub(super) async fn end(&mut self, addresses: Vec<SocketAddr>) {
         if let Some(host) = self.host.take() {
             host.kill();

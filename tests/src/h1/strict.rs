@@ -6,7 +6,8 @@ pub(super) fn is_token(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
-/// Everything about a forwarded head that RFC 9110 or RFC 9112 forbids, or that belongs to the caller's connection.
+/// Everything about a forwarded head that RFC 9110 or RFC 9112 forbids, or that belongs to the
+/// caller's connection.
 pub fn request_faults(head: &Head) -> Vec<String> {
     let mut faults = Vec::new();
     let mut fault = |what: String| faults.push(what);
@@ -68,7 +69,8 @@ pub fn request_faults(head: &Head) -> Vec<String> {
     faults
 }
 
-/// Whether a target is a path and a query (RFC 3986 3.3, 3.4). In a query a percent sign may stand for itself: people send it so.
+/// Whether a target is a path and a query (RFC 3986 3.3, 3.4). In a query a percent sign may stand
+/// for itself: people send it so.
 fn is_target(target: &str) -> bool {
     let bytes = target.as_bytes();
     let query = target.find('?').unwrap_or(target.len());

@@ -39,7 +39,8 @@ impl Wire {
         self.io.shutdown().await
     }
 
-    /// Reads the available bytes into the buffer and returns their number, which is 0 at the end of the stream.
+    /// Reads the available bytes into the buffer and returns their number, which is 0 at the end of
+    /// the stream.
     pub async fn fill(&mut self) -> io::Result<usize> {
         self.buffer.reserve(self.gulp);
         let mut limited = (&mut self.io).take(self.gulp as u64);

@@ -90,7 +90,8 @@ impl PodRunner {
         }
     }
 
-    /// Finds this pod among the API objects. `None` if it was deleted without waiting for its termination.
+    /// Finds this pod among the API objects. `None` if it was deleted without waiting for its
+    /// termination.
     fn find<'o>(&self, objects: &'o Objects) -> Option<&'o Value> {
         objects
             .0
@@ -120,7 +121,8 @@ impl PodRunner {
         self.account = Some(folder);
     }
 
-    /// Starts the containers that are due, and monitors the running ones. Returns the phase of the pod.
+    /// Starts the containers that are due, and monitors the running ones. Returns the phase of the
+    /// pod.
     async fn advance(&mut self, pod: &Value, objects: &Objects) -> &'static str {
         if self.volumes.update(pod, self.address, objects).is_err() {
             return "Pending";
@@ -227,7 +229,8 @@ impl PodRunner {
         timeout(Duration::from_secs(1), asked).await.ok().flatten() == Some(200)
     }
 
-    /// Sends SIGTERM to the containers, waits up to the grace period for them to exit, and then deletes the pod.
+    /// Sends SIGTERM to the containers, waits up to the grace period for them to exit, and then
+    /// deletes the pod.
     async fn end(mut self, grace: Duration, mut seen: Seen) {
         let deadline = Instant::now() + grace;
         self.containers.iter().for_each(Container::terminate);

@@ -30,7 +30,8 @@ impl Volumes {
         self.folder.join(volume)
     }
 
-    /// Makes the folders, and brings ConfigMaps and Secrets up to date. Returns what is still missing.
+    /// Makes the folders, and brings ConfigMaps and Secrets up to date. Returns what is still
+    /// missing.
     pub(super) fn update(
         &mut self,
         pod: &Value,
@@ -83,7 +84,8 @@ impl Volumes {
     }
 }
 
-/// Replaces wildcard addresses and the loopback admin address in a file with the pod's address, because all pods share the host's network.
+/// Replaces wildcard addresses and the loopback admin address in a file with the pod's address,
+/// because all pods share the host's network.
 fn as_in_its_own_network(content: &str, address: IpAddr) -> String {
     content
         .replace("0.0.0.0:", &format!("{address}:"))
@@ -111,7 +113,8 @@ fn files(
         .collect()
 }
 
-/// Replaces all files at once, as a kubelet does: they are links into `..data`, which is a link to the folder that has them.
+/// Replaces all files at once, as a kubelet does: they are links into `..data`, which is a link to
+/// the folder that has them.
 fn replace_files(volume: &Path, files: &BTreeMap<String, Vec<u8>>) {
     fs::create_dir_all(volume).expect("a folder");
     let data = volume.join("..data");

@@ -1,4 +1,5 @@
-//! The real disk, with files that are closed when their node is killed, so that its next run gets their locks.
+//! The real disk, with files that are closed when their node is killed, so that its next run gets
+//! their locks.
 
 use super::host::{Close, Host};
 use cluster::{Disk, DiskFile, FileStamp, lock};

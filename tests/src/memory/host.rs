@@ -1,4 +1,5 @@
-//! Keeps track of the sockets and files of one node in memory, and closes them when the node is killed, as a kernel does for a process.
+//! Keeps track of the sockets and files of one node in memory, and closes them when the node is
+//! killed, as a kernel does for a process.
 
 use cluster::lock;
 use std::sync::{

@@ -23,7 +23,8 @@ const PORT_COUNT: u16 = 28_232;
 /// When a SYN that got no answer is sent again.
 const SYN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many writes of a test take no time, after each jump of the clock. Each further one takes a millisecond.
+/// How many writes of a test take no time, after each jump of the clock. Each further one takes a
+/// millisecond.
 const FREE_WRITES: usize = 1_000;
 
 /// A large write counts as one more for each so many bytes.
@@ -147,8 +148,9 @@ impl Network {
             .find(|port| overlaps(port.address) && !lock(&port.backlog).is_closed)
     }
 
-    /// Lets time pass for a write of the test's own clients and endpoints. A paused clock jumps only when all tasks wait, so traffic that
-    /// never pauses would otherwise keep every timer from firing.
+    /// Lets time pass for a write of the test's own clients and endpoints. A paused clock jumps
+    /// only when all tasks wait, so traffic that never pauses would otherwise keep every timer from
+    /// firing.
     pub(crate) fn count_write(&self, bytes: usize) {
         let mut state = lock(&self.0);
         if state.written_at != Some(Instant::now()) {

@@ -1,4 +1,5 @@
-//! A connection in memory that behaves like TCP on loopback: it has a limited buffer, can be half closed, and can be reset.
+//! A connection in memory that behaves like TCP on loopback: it has a limited buffer, can be half
+//! closed, and can be reset.
 
 use super::host::{Close, Host};
 use bytes::{Buf as _, BytesMut};
@@ -20,14 +21,16 @@ use tokio::{
 /// The unread bytes at which a writer has to wait.
 const CAPACITY: usize = 256 * 1024;
 
-/// How long bytes take from one node to another. Nodes tell by the age of an account which of them has opened its own first.
+/// How long bytes take from one node to another. Nodes tell by the age of an account which of them
+/// has opened its own first.
 const LATENCY: Duration = Duration::from_millis(1);
 
 /// One end of a connection.
 pub(crate) struct Pipe {
     socket: Arc<Socket>,
     pub(crate) local: SocketAddr,
-    /// Wakes the reader when the bytes on their way have arrived. `None` unless both ends are nodes.
+    /// Wakes the reader when the bytes on their way have arrived. `None` unless both ends are
+    /// nodes.
     arrival: Option<Pin<Box<Sleep>>>,
 }
 

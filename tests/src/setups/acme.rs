@@ -6,7 +6,8 @@ use std::path::Path;
 
 pub const API: &str = "api.shop.test";
 
-/// Everything that could stand between the authority and its challenge: a redirect, authentication, and a limit.
+/// Everything that could stand between the authority and its challenge: a redirect, authentication,
+/// and a limit.
 pub const GUARDED: &str = "[auth.keys]\ntype = \"api_key\"\n[[route]]\nmatch = \"/**\"\n\
                            limit = \"1/h per client_ip\"\nrespond = { status = 200 }\n";
 

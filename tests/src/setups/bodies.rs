@@ -8,8 +8,8 @@ pub const JSON: &str = "content-type: application/json";
 pub const SAYS_JSON: &str = "say: content-type: application/json";
 pub const ADMIN: &str = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
 
-/// An endpoint that responds with the body of the request, or with `body` of its head. `say` has the headers of the response, and `status`
-/// its status.
+/// An endpoint that responds with the body of the request, or with `body` of its head. `say` has
+/// the headers of the response, and `status` its status.
 pub async fn mirror() -> Origin {
     Origin::start(|exchange| {
         Box::pin(async move {

@@ -8,8 +8,8 @@ use std::{
 
 pub const MINUTE: &str = "say: cache-control: max-age=60";
 
-/// An endpoint whose bodies are `1`, `2` and so on. A request says the headers of its response in `say`, its status in `status`, and in
-/// `pad` how many dots follow the number.
+/// An endpoint whose bodies are `1`, `2` and so on. A request says the headers of its response in
+/// `say`, its status in `status`, and in `pad` how many dots follow the number.
 pub async fn counter() -> Origin {
     let count = AtomicUsize::new(0);
     Origin::start(move |exchange| {

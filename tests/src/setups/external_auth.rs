@@ -2,7 +2,8 @@
 
 use crate::{Answer, Gateway, Origin, ask, in_front_of};
 
-/// A node whose only route asks the service about each request. A busy machine may need longer than the usual 250 ms.
+/// A node whose only route asks the service about each request. A busy machine may need longer than
+/// the usual 250 ms.
 pub async fn guarded(service: &str, provider: &str, route: &str) -> (Gateway, Origin) {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {

@@ -24,7 +24,8 @@ pub async fn only_at(address: &str) -> Origin {
     .await
 }
 
-/// Sends eight requests, and says how many endpoints there are then, and whether all of them are well.
+/// Sends eight requests, and says how many endpoints there are then, and whether all of them are
+/// well.
 pub async fn reached(gateway: &Gateway) -> (usize, bool) {
     for _ in 0..8 {
         let answer = ask(

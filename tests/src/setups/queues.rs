@@ -50,7 +50,8 @@ pub async fn until_counts(gateway: &Gateway, waiting: u64, dead: u64) -> Value {
     .await
 }
 
-/// An endpoint that answers with the statuses in the body, one for each time that it gets it, and then with 200.
+/// An endpoint that answers with the statuses in the body, one for each time that it gets it, and
+/// then with 200.
 pub async fn scripted() -> Origin {
     let seen = Arc::new(std::sync::Mutex::new(Vec::new()));
     Origin::start(move |exchange| {

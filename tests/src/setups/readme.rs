@@ -56,7 +56,8 @@ impl Reader {
         fs::read_to_string(self.folder.path().join(name)).unwrap_or_default()
     }
 
-    /// Returns what the commands have printed, and the commands that have failed. What they leave running is ended.
+    /// Returns what the commands have printed, and the commands that have failed. What they leave
+    /// running is ended.
     pub async fn paste(&self, commands: &str) -> (String, Vec<String>) {
         let traps = "trap 'kill -KILL $(jobs -p) 2>/dev/null || true' EXIT\n\
                      trap 'echo \"$BASH_COMMAND\" >> failed' ERR\n";

@@ -148,7 +148,8 @@ impl Stored {
                 && last_request().get("authorization") == Some("Bearer renewed")
         })
         .await;
-        // The cookie says that `team` came from user info, which no longer has it, and `email` from the ID token.
+        // The cookie says that `team` came from user info, which no longer has it, and `email` from
+        // the ID token.
         assert_eq!(last_request().get("x-team"), None);
         assert_eq!(last_request().get("x-email"), Some("due@released.test"));
         self.issuer

@@ -87,7 +87,8 @@ async fn settled(gateway: &Gateway, expected: &BTreeMap<String, u64>) {
     }
 }
 
-/// Waits until exactly these services and pools, beside what each node and each service has, are there and run.
+/// Waits until exactly these services and pools, beside what each node and each service has, are
+/// there and run.
 async fn staffed(gateway: &Gateway, expected: &[&str]) {
     let mut wanted: Vec<String> = expected
         .iter()
@@ -184,8 +185,9 @@ async fn killing_every_actor_costs_no_request() {
     );
 
     let trickle = Trickle::start(&gateway);
-    // Children before their parents. A quarter of the shards, because more that fail at a time make their supervisor give
-    // up, as it should. For the same reason five children of the root are left to other journeys.
+    // Children before their parents. A quarter of the shards, because more that fail at a time make
+    // their supervisor give up, as it should. For the same reason five children of the root are
+    // left to other journeys.
     let others = [
         "root/overload",
         "root/documents",

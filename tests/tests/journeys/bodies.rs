@@ -1,4 +1,5 @@
-//! Routes change the bodies of requests and responses. The parts are about checks, templates and OpenAPI documents.
+//! Routes change the bodies of requests and responses. The parts are about checks, templates and
+//! OpenAPI documents.
 
 mod openapi;
 mod templates;

@@ -15,7 +15,8 @@ struct Site {
 }
 
 impl Site {
-    /// The endpoint answers with the target that it got, and allows everybody to store that. `$DIR` in `text` has the files.
+    /// The endpoint answers with the target that it got, and allows everybody to store that. `$DIR`
+    /// in `text` has the files.
     async fn start(text: impl FnOnce(&str) -> String, files: &[(&str, &str)]) -> Self {
         let origin = Origin::start(|exchange| {
             Box::pin(async move {

@@ -1,4 +1,5 @@
-//! Responses are stored and served again as RFC 9111 says. The parts are about callers, fetches, purges and the region.
+//! Responses are stored and served again as RFC 9111 says. The parts are about callers, fetches,
+//! purges and the region.
 
 mod callers;
 mod fetches;

@@ -1,4 +1,5 @@
-//! Client certificates as an identity: who is let in, who the client is, and what endpoints, limits, the log and `explain` learn.
+//! Client certificates as an identity: who is let in, who the client is, and what endpoints,
+//! limits, the log and `explain` learn.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair,
@@ -264,7 +265,8 @@ async fn a_client_has_one_bucket_over_resumed_sessions_and_both_protocols() {
 
 #[tokio::test]
 async fn a_certificate_counts_beside_other_credentials_as_the_route_says() {
-    // With only a certificate, only a key, both and neither: the client and the name of the certificate, or the status.
+    // With only a certificate, only a key, both and neither: the client and the name of the
+    // certificate, or the status.
     for (auth, expected) in [
         (
             "[\"key\", \"partner\"]",

@@ -1,4 +1,5 @@
-//! Nodes of a cluster know each other and answer for each other, and each keeps serving without the others.
+//! Nodes of a cluster know each other and answer for each other, and each keeps serving without the
+//! others.
 
 use serde_json::{Value, json};
 use shoal_tests::{
@@ -149,7 +150,8 @@ async fn a_node_that_leaves_is_not_reported_as_failed() {
         node.until_sees(&[("a", "alive"), ("b", "left"), ("c", "alive")])
             .await;
     }
-    // A node that has left is not reported as failed, even after the time in which a failure is noticed.
+    // A node that has left is not reported as failed, even after the time in which a failure is
+    // noticed.
     let later = Instant::now();
     while later.elapsed() < Duration::from_secs(4) {
         for node in [&a, &c] {

@@ -1,4 +1,5 @@
-//! What would end the certificates of a cluster is a problem long before it does, and no key ends with its pepper.
+//! What would end the certificates of a cluster is a problem long before it does, and no key ends
+//! with its pepper.
 
 use serde_json::json;
 use shoal_tests::{

@@ -1,5 +1,5 @@
-//! Requests go to another region's endpoints where the nearer ones are down: which of the others, regions say of themselves, and
-//! nothing that they say counts against what a node has met itself.
+//! Requests go to another region's endpoints where the nearer ones are down: which of the others,
+//! regions say of themselves, and nothing that they say counts against what a node has met itself.
 
 use serde_json::Value;
 use shoal_tests::{
@@ -72,7 +72,8 @@ async fn another_region_is_chosen_by_what_regions_say_and_never_against_what_was
     let us = Origin::ok().await;
     let ap = Origin::at(flaky).await;
     let cluster = Cluster::new();
-    // The region `eu` has its own endpoint down. The one of `us` answers `eu`, and does not answer the nodes of `us`.
+    // The region `eu` has its own endpoint down. The one of `us` answers `eu`, and does not answer
+    // the nodes of `us`.
     let a = serving(
         cluster.enrolled("a", "eu"),
         &[("eu", own), ("us", address(&us)), ("ap", flaky)],

@@ -1,4 +1,5 @@
-//! A limit is one limit for the whole cluster, whichever node is asked, and no request waits for another node.
+//! A limit is one limit for the whole cluster, whichever node is asked, and no request waits for
+//! another node.
 
 use serde_json::{Value, json};
 use shoal_tests::{
@@ -40,7 +41,8 @@ async fn a_caller_gets_no_more_by_asking_another_node() {
         known(&nodes, turn).await;
     }
     for node in &nodes {
-        // `remaining` comes from the owner. `reset_s` says that the owner's message has reached this node's own bucket.
+        // `remaining` comes from the owner. `reset_s` says that the owner's message has reached
+        // this node's own bucket.
         node.until_page(STATUS, |page| {
             page["reset_s"]
                 .as_f64()
@@ -153,7 +155,8 @@ async fn what_is_asked_of_limits_wrongly_is_explained() {
     );
 }
 
-/// Whether a page counts all requests of the time that it is about, within its bound. None is served meanwhile.
+/// Whether a page counts all requests of the time that it is about, within its bound. None is
+/// served meanwhile.
 fn agrees(page: &Value, served: &[Instant], restarts: usize) -> bool {
     let cluster = &page["cluster"];
     let [Some(admitted), Some(more), Some(since)] =
@@ -166,7 +169,8 @@ fn agrees(page: &Value, served: &[Instant], restarts: usize) -> bool {
         .iter()
         .filter(|served| now.duration_since(**served).as_secs_f64() < since)
         .count();
-    // What a node had reported, and the owner that ended had not confirmed, is counted by the next owner as well: at most the last five requests.
+    // What a node had reported, and the owner that ended had not confirmed, is counted by the next
+    // owner as well: at most the last five requests.
     admitted + more >= in_that_time as f64 && admitted <= (served.len() + 5 * restarts) as f64
 }
 

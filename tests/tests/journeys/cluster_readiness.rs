@@ -1,4 +1,5 @@
-//! When a node of a cluster is ready: not before it has the records, and not while the cluster refuses it.
+//! When a node of a cluster is ready: not before it has the records, and not while the cluster
+//! refuses it.
 
 use serde_json::{Value, json};
 use shoal_tests::{

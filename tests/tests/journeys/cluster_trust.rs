@@ -19,8 +19,8 @@ async fn refused(by: &Node, reason: &str, side: &str) {
     by.until_metric(&series, |refused| refused > 0.0).await;
 }
 
-/// Checks that the stranger is refused and that both sides count the reason. The dialing node sees the other one first, so it is the
-/// first that can refuse.
+/// Checks that the stranger is refused and that both sides count the reason. The dialing node sees
+/// the other one first, so it is the first that can refuse.
 async fn is_not_let_in(
     member: &Node,
     stranger: &Seat,

@@ -1,4 +1,5 @@
-//! Limits on requests at once: what holds a place, what gives it back, and what refused callers and operators are told.
+//! Limits on requests at once: what holds a place, what gives it back, and what refused callers and
+//! operators are told.
 
 use serde_json::json;
 use shoal_tests::{
@@ -14,7 +15,8 @@ use std::net::SocketAddr;
 
 const STATUS: &str = "/ratelimit/status?limit=busy&key=127.0.0.1";
 
-/// Begins its answer to `/stream` and never ends it, never answers `/silent`, and answers all else at once.
+/// Begins its answer to `/stream` and never ends it, never answers `/silent`, and answers all else
+/// at once.
 async fn slow_origin() -> Origin {
     Origin::start(|exchange| {
         Box::pin(async move {

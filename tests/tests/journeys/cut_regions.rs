@@ -1,4 +1,5 @@
-//! Tokens that a cluster issues itself, while its two regions cannot reach each other and afterwards.
+//! Tokens that a cluster issues itself, while its two regions cannot reach each other and
+//! afterwards.
 
 use serde_json::json;
 use shoal_tests::{

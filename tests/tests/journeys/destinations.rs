@@ -1,4 +1,5 @@
-//! Which service gets a request, and what it gets. The system test of this name compares each way to a service with a plain route.
+//! Which service gets a request, and what it gets. The system test of this name compares each way
+//! to a service with a plain route.
 
 use serde_json::json;
 use shoal_tests::{
@@ -16,7 +17,8 @@ use shoal_tests::{
 };
 use std::time::Duration;
 
-/// The ways past the route's first service. `TO` stands for the keys that name the second, and its edits.
+/// The ways past the route's first service. `TO` stands for the keys that name the second, and its
+/// edits.
 const WAYS: [&str; 3] = [
     "fallback = { TO }",
     "operations_by = 'body:model'\noperations.large = { TO }",

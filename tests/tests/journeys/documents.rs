@@ -72,7 +72,8 @@ async fn until_says(node: &Node, path: &str, body: &str) {
     .await;
 }
 
-/// Sends requests to each node for as long as `work` takes. Returns the number of answers other than 200 of each.
+/// Sends requests to each node for as long as `work` takes. Returns the number of answers other
+/// than 200 of each.
 async fn under_load<T>(
     nodes: &[Node; 3],
     path: &str,
@@ -239,7 +240,8 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
     );
 }
 
-/// Sends a request to each of the nodes every 20 ms for as long as `work` takes, without waiting for answers.
+/// Sends a request to each of the nodes every 20 ms for as long as `work` takes, without waiting
+/// for answers.
 async fn under_open_load<T>(
     nodes: &[Node],
     path: &'static str,

@@ -1,4 +1,5 @@
-//! Shutdown: the node announces it, answers what it has accepted, and then accepts no new connections.
+//! Shutdown: the node announces it, answers what it has accepted, and then accepts no new
+//! connections.
 
 use shoal_tests::{
     Caller, Gateway, Origin, get,
@@ -171,7 +172,8 @@ async fn a_newcomer_of_http_2_that_takes_its_time_is_served_once() {
     first.next_of(h2::GOAWAY).await;
     drop(first);
 
-    // It asks only once it has seen the settings, as many libraries do; a goodbye before that would send it away for nothing.
+    // It asks only once it has seen the settings, as many libraries do; a goodbye before that would
+    // send it away for nothing.
     let mut newcomer = Framed::connect(address).await;
     newcomer.next_of(h2::SETTINGS).await;
     newcomer

@@ -1,4 +1,5 @@
-//! An operator drains an endpoint: it gets no new requests, finishes those it has, and only an operator takes it back.
+//! An operator drains an endpoint: it gets no new requests, finishes those it has, and only an
+//! operator takes it back.
 
 use serde_json::{Value, json};
 use shoal_tests::{
@@ -20,7 +21,8 @@ use tokio::{sync::Semaphore, task::JoinSet};
 const ADMIN: &str =
     "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n[drills]\nallow = true\n";
 
-/// A service with these endpoints, each as it stands in a list, and one route that takes everything to it.
+/// A service with these endpoints, each as it stands in a list, and one route that takes everything
+/// to it.
 fn service(endpoints: &[String], keys: &str) -> String {
     format!("{ADMIN}{}", without_admin(endpoints, keys))
 }
@@ -113,7 +115,8 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
         "{metrics}"
     );
 
-    // A reload, also one that changes how endpoints are spoken to, and a restart of the actor, change nothing about it.
+    // A reload, also one that changes how endpoints are spoken to, and a restart of the actor,
+    // change nothing about it.
     gateway
         .reload(&text.replace("0s", "0ms"))
         .await

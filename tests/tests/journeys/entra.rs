@@ -1,4 +1,5 @@
-//! Tokens of Microsoft Entra ID: every case of version 1 and 2, with the status and the code that callers get.
+//! Tokens of Microsoft Entra ID: every case of version 1 and 2, with the status and the code that
+//! callers get.
 
 use serde_json::{Value, json};
 use shoal_tests::{

@@ -11,7 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A copy of the examples with the certificates and secrets that they name, which are not kept beside them.
+/// A copy of the examples with the certificates and secrets that they name, which are not kept
+/// beside them.
 fn copied() -> (Authority, PathBuf) {
     let authority = Authority::new();
     let copy = authority.folder().join("examples");
@@ -62,7 +63,8 @@ fn every_example_is_without_a_problem() {
     assert!(texts.len() >= 5, "{texts:?}");
     for text in texts {
         let loaded = config::load(&text, &OsSource::new(std::iter::empty()));
-        // The first file that anybody writes listens everywhere and need not say that it does so in the clear.
+        // The first file that anybody writes listens everywhere and need not say that it does so in
+        // the clear.
         let shortest = text.ends_with("minimal.toml");
         let counts = |problem: &&config::ConfigProblem| problem.is_error() || !shortest;
         let problems: String = loaded

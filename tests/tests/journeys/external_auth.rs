@@ -1,4 +1,5 @@
-//! An external service that decides about requests, asked over HTTP as nginx's `auth_request` and Traefik's `forwardAuth` do.
+//! An external service that decides about requests, asked over HTTP as nginx's `auth_request` and
+//! Traefik's `forwardAuth` do.
 
 use shoal_tests::{
     Caller, Exchange, Origin, ask,

@@ -7,7 +7,8 @@ use shoal_tests::{
     wait::within,
 };
 
-/// Sends `frames` again and again until the gateway ends the connection, while an honest caller asks.
+/// Sends `frames` again and again until the gateway ends the connection, while an honest caller
+/// asks.
 ///
 /// Returns why the connection was ended.
 async fn flood(gateway: &Gateway, mut frames: impl FnMut(u32) -> Vec<u8>) -> Option<u32> {
@@ -155,7 +156,8 @@ async fn streams_that_are_opened_only_to_be_reset_are_ended() {
 #[tokio::test]
 async fn streams_that_the_gateway_is_made_to_reset_are_ended() {
     let (gateway, _origin) = gateway().await;
-    // Each stream is opened well and then broken by a window update of nothing, which is an error of the stream.
+    // Each stream is opened well and then broken by a window update of nothing, which is an error
+    // of the stream.
     let reason = flood(&gateway, |round| {
         (0..10)
             .flat_map(|number| {

@@ -1,4 +1,5 @@
-//! Ambiguous requests (request smuggling) are refused or made unambiguous before an endpoint sees them.
+//! Ambiguous requests (request smuggling) are refused or made unambiguous before an endpoint sees
+//! them.
 
 use shoal_tests::{Caller, Gateway, Origin, in_front_of};
 
@@ -202,7 +203,8 @@ async fn chunks_are_read_by_the_letter() {
             .send(post("transfer-encoding: chunked", body) + NEXT)
             .await;
         let said = String::from_utf8_lossy(&caller.end().await).into_owned();
-        // The head has gone on its way before the body was seen to be bad; it must not be completed, nor followed by another.
+        // The head has gone on its way before the body was seen to be bad; it must not be
+        // completed, nor followed by another.
         assert!(!said.contains(" 200 "), "{body:?}: {said}");
         assert!(
             origin
@@ -337,7 +339,8 @@ async fn a_target_with_the_same_host_is_taken() {
 
 #[tokio::test]
 async fn a_line_that_ends_with_lf_alone_never_reaches_an_endpoint_as_such() {
-    // hyper reads it as a line end, so that it is written as one; that is harmless. So would be a refusal.
+    // hyper reads it as a line end, so that it is written as one; that is harmless. So would be a
+    // refusal.
     check(
         "POST / HTTP/1.1\nhost: shop.test\ncontent-length: 5\n\nhello",
         Fate::Forwarded("hello"),

@@ -727,7 +727,8 @@ async fn an_endpoint_that_takes_few_streams_at_once_gets_more_connections() {
         "deadlines = { first_byte = \"2s\" }",
     ))
     .await;
-    // One request makes the connection and learns how many streams it may have; the others stay open.
+    // One request makes the connection and learns how many streams it may have; the others stay
+    // open.
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     let mut caller = H2Caller::connect(gateway.main()).await;
     let mut open = Vec::new();

@@ -34,7 +34,8 @@ async fn interim(answer: &mut ResponseFuture) -> http::Response<()> {
     .expect("the stream stands")
 }
 
-/// Sends an interim answer with a link, and one that is only about the connection, before the one that counts.
+/// Sends an interim answer with a link, and one that is only about the connection, before the one
+/// that counts.
 async fn hinting() -> Origin {
     Origin::start(|exchange| {
         Box::pin(async move {

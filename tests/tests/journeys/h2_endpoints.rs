@@ -1,5 +1,5 @@
-//! Endpoints that speak HTTP/2 as they really do: they renew connections, refuse streams, and send small pieces to callers that
-//! do not read.
+//! Endpoints that speak HTTP/2 as they really do: they renew connections, refuse streams, and send
+//! small pieces to callers that do not read.
 
 mod grpc_statuses;
 
@@ -83,7 +83,8 @@ async fn what_an_endpoint_has_not_looked_at_is_sent_again_on_another_connection(
                 (200, "hello"),
                 "{method}"
             );
-            // The connection that served is told to go as well, so that the next request begins anew.
+            // The connection that served is told to go as well, so that the next request begins
+            // anew.
             second.send(&goodbye(0)).await.expect("the gateway reads");
         }
     }

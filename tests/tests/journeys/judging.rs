@@ -259,7 +259,8 @@ async fn an_endpoint_that_refuses_is_left_even_if_it_is_one_of_many() {
     for _ in 0..40 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }
-    // More of them than may be ejected: nothing is lost without those that cannot even be connected to.
+    // More of them than may be ejected: nothing is lost without those that cannot even be connected
+    // to.
     for name in &names[1..] {
         assert_eq!(shown(&gateway, name).await["verdict"], "ejected");
     }

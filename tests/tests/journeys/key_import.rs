@@ -1,4 +1,5 @@
-//! Keys that callers have from another gateway: they go on being accepted, and importing them again changes only what is new.
+//! Keys that callers have from another gateway: they go on being accepted, and importing them again
+//! changes only what is new.
 
 mod names;
 mod shut_off;

@@ -1,4 +1,5 @@
-//! API keys: which callers are admitted, what endpoints are told, and how soon all nodes know of a change.
+//! API keys: which callers are admitted, what endpoints are told, and how soon all nodes know of a
+//! change.
 
 use serde_json::{Value, json};
 use shoal_tests::{

@@ -400,7 +400,8 @@ async fn a_request_without_a_key_shares_skips_or_is_refused() {
             "[limit.keyed]\nrate = \"1/h\"\nkey = \"header:x-key\"\nmissing = \"{missing}\"\n"
         ) + &in_front_of(&origin.url(), "limit = \"keyed\"");
         let gateway = Gateway::start(&text).await;
-        // An empty value counts as none, and so do two, because endpoints differ in which one they read.
+        // An empty value counts as none, and so do two, because endpoints differ in which one they
+        // read.
         for (fields, status) in [&["x-key:"][..], &["x-key: b", "x-key: a"]]
             .into_iter()
             .zip(expected)

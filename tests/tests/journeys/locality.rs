@@ -1,5 +1,5 @@
-//! Requests prefer near endpoints, go to farther ones when the near ones fail, and return when they have been healthy for a
-//! while.
+//! Requests prefer near endpoints, go to farther ones when the near ones fail, and return when they
+//! have been healthy for a while.
 
 use serde_json::Value;
 use shoal_tests::{

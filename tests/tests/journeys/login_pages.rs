@@ -1,4 +1,5 @@
-//! What a signed-in person sees and can do: pages for refusals, forms, open streams, and a banned address.
+//! What a signed-in person sees and can do: pages for refusals, forms, open streams, and a banned
+//! address.
 
 use serde_json::json;
 use shoal_tests::{

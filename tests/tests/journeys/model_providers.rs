@@ -1,4 +1,5 @@
-//! Routes to providers of language models: the cost of streams, refused keys, and the list of models.
+//! Routes to providers of language models: the cost of streams, refused keys, and the list of
+//! models.
 
 use serde_json::{Value, json};
 use shoal_tests::{
@@ -13,7 +14,8 @@ const TEXT: &str = "data: {\"choices\":[{\"delta\":{\"content\":\"Hi\"}}]}\n\n";
 const USAGE: &str = "data: {\"choices\":[],\"usage\":{\"total_tokens\":800}}\n\n";
 const DONE: &str = "data: [DONE]\n\n";
 
-/// Reports usage only if it is asked. The model `strict` refuses that option, and `gone` refuses all.
+/// Reports usage only if it is asked. The model `strict` refuses that option, and `gone` refuses
+/// all.
 async fn provider() -> Origin {
     Origin::start(|exchange| {
         Box::pin(async move {

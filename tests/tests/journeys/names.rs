@@ -1,4 +1,5 @@
-//! Endpoints with DNS names: which servers are asked, and that wrong or missing answers do not fail requests.
+//! Endpoints with DNS names: which servers are asked, and that wrong or missing answers do not fail
+//! requests.
 
 use shoal_tests::setups::names::{only_at, reached, watched};
 

@@ -1,4 +1,5 @@
-//! A node near its memory bound, or whose workers are behind, refuses the least important work and stays alive.
+//! A node near its memory bound, or whose workers are behind, refuses the least important work and
+//! stays alive.
 
 use http::Method;
 use serde_json::Value;
@@ -436,7 +437,8 @@ const V1: &str = "40 36 0:36 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup
 const V2: &str = "30 25 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
 const MIB: u64 = 1 << 20;
 
-/// Checks the MiB in use and the bound of a process with 100 MiB. Files are below `/sys/fs/cgroup`, and `M` in them stands for MiB.
+/// Checks the MiB in use and the bound of a process with 100 MiB. Files are below `/sys/fs/cgroup`,
+/// and `M` in them stands for MiB.
 async fn check_cgroup(
     machine: &Machine,
     gateway: &Gateway,

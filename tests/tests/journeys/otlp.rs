@@ -332,7 +332,8 @@ async fn a_collector_with_grpc_is_left_alone_for_as_long_as_its_retry_info_says(
     let endpoint = format!("http://{}", collector.local_addr().expect("an address"));
     let gateway = Gateway::start(&(traces_to(&endpoint, "protocol = \"grpc\"") + NO_CONTENT)).await;
     assert_eq!(get(gateway.main(), "/").await.status, 204);
-    // A `google.rpc.Status` with one detail, whose `retry_delay` is 3 s. The node's own first pause is 2 s at most.
+    // A `google.rpc.Status` with one detail, whose `retry_delay` is 3 s. The node's own first pause
+    // is 2 s at most.
     let details = [
         &[8, 8, 26, 48, 10, 40][..],
         b"type.googleapis.com/google.rpc.RetryInfo",

@@ -1,4 +1,5 @@
-//! An overloaded service: what its callers get, and what operators see. How well it is protected is for the simulator to show.
+//! An overloaded service: what its callers get, and what operators see. How well it is protected is
+//! for the simulator to show.
 
 use shoal_tests::{
     caller::{ask, request},

@@ -1,4 +1,5 @@
-//! The audit log and metrics name the client of a refused key, and a revocation lists members that have not confirmed it.
+//! The audit log and metrics name the client of a refused key, and a revocation lists members that
+//! have not confirmed it.
 
 use super::telemetry::Logging;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Whatever goes wrong while a configuration is read or prepared costs that configuration, and not the node.
+//! Whatever goes wrong while a configuration is read or prepared costs that configuration, and not
+//! the node.
 
 use node::lifecycle::reload::ConfigFiles;
 use shoal_tests::{Gateway, certificates::Authority, gateway::read, get, hanging::HangingWorld};
@@ -6,7 +7,8 @@ use std::{fs, path::PathBuf, sync::Arc};
 
 const FIRST: &str = "[[route]]\nmatch = \"/**\"\nauth = \"none\"\nrespond = { body = \"first\" }\n";
 
-/// A file, and for each kind of part the name of one and a configuration in which it reads that file.
+/// A file, and for each kind of part the name of one and a configuration in which it reads that
+/// file.
 fn parts(authority: &Authority) -> (PathBuf, Vec<(&'static str, String)>) {
     let file = authority.file();
     let parts = [

@@ -1,4 +1,5 @@
-//! What endpoints are told of the request and its client: values of headers, cookies and the query, attributes, and the API key.
+//! What endpoints are told of the request and its client: values of headers, cookies and the query,
+//! attributes, and the API key.
 
 use serde_json::{Value, json};
 use shoal_tests::{Answer, Gateway, Origin, ask, get, http2::H2Caller, in_front_of, request};

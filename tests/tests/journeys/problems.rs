@@ -1,4 +1,5 @@
-//! What is wrong at one node is named at every other, with its cause, and goes from the list when it is over.
+//! What is wrong at one node is named at every other, with its cause, and goes from the list when
+//! it is over.
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -71,7 +72,8 @@ async fn obedient() -> Origin {
     .await
 }
 
-/// Each case has a node of its own and they run at once, because a case takes nine minutes on the real clock.
+/// Each case has a node of its own and they run at once, because a case takes nine minutes on the
+/// real clock.
 #[tokio::test(start_paused = true)]
 async fn what_used_to_succeed_and_now_fails_is_a_problem_until_it_succeeds_again() {
     let origin = obedient().await;

@@ -1,4 +1,5 @@
-//! PROXY protocol headers: required on listeners that ask for them, accepted only from the networks that they name.
+//! PROXY protocol headers: required on listeners that ask for them, accepted only from the networks
+//! that they name.
 
 use shoal_tests::{
     Caller, Gateway, Origin, certificates::Authority, in_front_of, listener, request,

@@ -1,4 +1,5 @@
-//! The README's examples, pasted into a shell as they are written. Only the addresses differ: each test has one of loopback to itself.
+//! The README's examples, pasted into a shell as they are written. Only the addresses differ: each
+//! test has one of loopback to itself.
 
 use shoal_tests::{
     manual::{blocks, guides, recipe},

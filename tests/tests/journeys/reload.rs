@@ -452,7 +452,8 @@ impl Watched {
             told,
             folder,
         };
-        // The first answer says that watching has begun; a change before it could be taken for how things always were.
+        // The first answer says that watching has begun; a change before it could be taken for how
+        // things always were.
         watched
             .ask
             .send(data_plane::live::reload_request::ReloadRequest::default())

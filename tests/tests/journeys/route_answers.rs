@@ -15,7 +15,8 @@ async fn obedient() -> Origin {
     .await
 }
 
-/// Each case: the name of a header, its value at the endpoint, and at the caller. `INNER` is the endpoint's address.
+/// Each case: the name of a header, its value at the endpoint, and at the caller. `INNER` is the
+/// endpoint's address.
 async fn check(route: &str, path: &str, cases: &[(&str, &str, &str)]) {
     let origin = obedient().await;
     let gateway = Gateway::start(&format!(

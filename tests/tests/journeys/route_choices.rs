@@ -1,4 +1,5 @@
-//! Several matches in one route, policies from `[defaults]`, paths in any letter case, and captures of `path_regex`.
+//! Several matches in one route, policies from `[defaults]`, paths in any letter case, and captures
+//! of `path_regex`.
 
 use shoal_tests::{Answer, Gateway, Origin, ask, gateway::read, get, in_front_of, request};
 

@@ -7,7 +7,8 @@ fn route(id: &str, keys: &str) -> String {
     format!("[[route]]\nid = \"{id}\"\n{keys}\nrespond = {{ body = \"{id}\" }}\n\n")
 }
 
-/// Each case: a request line, the host, a header, and the id of the route that takes it; `-` where none does.
+/// Each case: a request line, the host, a header, and the id of the route that takes it; `-` where
+/// none does.
 async fn check(routes: &[(&str, &str)], cases: &[(&str, &str, &str, &str)]) {
     let gateway = Gateway::start(
         &routes
@@ -340,7 +341,8 @@ async fn a_split_follows_its_weights_and_a_sticky_caller_stays() {
         *seen.entry(caller.get("/even/x").await.text()).or_default() += 1;
         assert_eq!(caller.get("/none/x").await.text(), "old");
     }
-    // Each has one half; that one of them gets less than 10 of 60 happens once in a hundred million runs.
+    // Each has one half; that one of them gets less than 10 of 60 happens once in a hundred million
+    // runs.
     assert!(
         seen.len() == 2 && seen.values().all(|count| *count >= 10),
         "{seen:?}"

@@ -414,7 +414,8 @@ async fn a_refused_caller_is_heard_out_for_a_moment() {
         .send(request("POST /", &["content-length: 300000"], ""))
         .await;
     caller.answer().await.refuses(413, "E4130");
-    // Were the connection closed with these unread, it would be reset, and the next would not be taken.
+    // Were the connection closed with these unread, it would be reset, and the next would not be
+    // taken.
     for _ in 0..20 {
         caller
             .try_send([b'x'; 10_000])

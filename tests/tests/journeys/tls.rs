@@ -1,4 +1,5 @@
-//! TLS on both sides: certificate selection, client certificates, and hosts that no certificate covers.
+//! TLS on both sides: certificate selection, client certificates, and hosts that no certificate
+//! covers.
 
 use cluster::keyring::{Keyring, SecretKey};
 use http::Method;

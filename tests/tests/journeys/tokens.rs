@@ -1,4 +1,5 @@
-//! Signed tokens: which callers are admitted, what endpoints learn of them, and how issuers' keys arrive.
+//! Signed tokens: which callers are admitted, what endpoints learn of them, and how issuers' keys
+//! arrive.
 
 mod browsers;
 mod issuer_keys;

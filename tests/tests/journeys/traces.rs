@@ -1,4 +1,5 @@
-//! Without `[telemetry.otlp]`, trace headers pass through the gateway unchanged, because it exports no spans.
+//! Without `[telemetry.otlp]`, trace headers pass through the gateway unchanged, because it exports
+//! no spans.
 
 use super::telemetry::Logging;
 use shoal_tests::{Gateway, Origin, ask, get, in_front_of, request};

@@ -1,4 +1,5 @@
-//! A transparent route passes on what an application and its clients say to each other, and other routes stay strict beside it.
+//! A transparent route passes on what an application and its clients say to each other, and other
+//! routes stay strict beside it.
 
 mod readings;
 
@@ -264,7 +265,8 @@ async fn long_urls_and_large_bodies_pass_there_and_nowhere_else() {
     assert_eq!(origin.count(), 3);
 }
 
-/// Switches to the protocol in `x-switch-to` before it reads the body, and then sends back the body and four further bytes.
+/// Switches to the protocol in `x-switch-to` before it reads the body, and then sends back the body
+/// and four further bytes.
 async fn switching() -> Origin {
     Origin::start(|exchange| {
         Box::pin(async move {

@@ -1,4 +1,5 @@
-//! Endpoints get shoal's credentials and never the caller's. Token endpoints, metadata services and proxies are mocks on loopback.
+//! Endpoints get shoal's credentials and never the caller's. Token endpoints, metadata services and
+//! proxies are mocks on loopback.
 
 use node::{ProxySettings, StartOptions, start_with_options};
 use shoal_tests::{
@@ -26,7 +27,8 @@ use tokio::{
     time::Instant,
 };
 
-/// A service `up` with these credentials, and a route to it. No name is looked up outside this machine.
+/// A service `up` with these credentials, and a route to it. No name is looked up outside this
+/// machine.
 fn with_credentials(origin: &Origin, credentials: &str) -> String {
     let service = format!(
         "[service.up]\nendpoints = [\"{}\"]\ncredentials = {{ {credentials} }}\n",

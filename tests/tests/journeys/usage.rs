@@ -1,4 +1,5 @@
-//! What clients have used, as any node tells it: after restarts, with nodes that come and go, and in pages.
+//! What clients have used, as any node tells it: after restarts, with nodes that come and go, and
+//! in pages.
 
 use serde_json::{Value, json};
 use shoal_tests::{

@@ -1,4 +1,5 @@
-//! Users and secrets of clients, as operators manage them on the command line, and users who sign in to the admin API.
+//! Users and secrets of clients, as operators manage them on the command line, and users who sign
+//! in to the admin API.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rcgen::KeyPair;
@@ -42,7 +43,8 @@ impl Operated {
         }
     }
 
-    /// Like [`Self::shoal`], for a command that has to succeed. Returns standard output without the end of the line.
+    /// Like [`Self::shoal`], for a command that has to succeed. Returns standard output without the
+    /// end of the line.
     async fn succeed(&self, line: &str, input: &str) -> String {
         let Printed { exit, out, err } = self.shoal(line, input).await;
         assert_eq!(exit, 0, "{line}: {err}");

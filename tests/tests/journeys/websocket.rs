@@ -90,7 +90,8 @@ async fn nothing_of_a_declined_websocket_is_passed_on() {
     let _ = caller.wire.finish().await;
     caller.end().await;
     let seen = origin.requests();
-    // It may be answered as the request that it is; as such it has been through everything that requests go through.
+    // It may be answered as the request that it is; as such it has been through everything that
+    // requests go through.
     assert!(
         seen.iter()
             .all(|request| request.fields.has("x-request-id")),

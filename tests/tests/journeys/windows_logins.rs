@@ -6,7 +6,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// Takes `NTLM hello` and then `NTLM NAME` on one connection, or `Negotiate NAME`. Answers each later request there with the name.
+/// Takes `NTLM hello` and then `NTLM NAME` on one connection, or `Negotiate NAME`. Answers each
+/// later request there with the name.
 async fn intranet() -> Origin {
     let users = Arc::new(Mutex::new(HashMap::new()));
     Origin::start(move |exchange| {

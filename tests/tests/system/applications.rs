@@ -1,5 +1,6 @@
-//! Real applications work through a transparent route as they do without shoal. `tests/applications/` has them and their clients;
-//! those that take long to install or to run are left to `.ci/run applications`.
+//! Real applications work through a transparent route as they do without shoal.
+//! `tests/applications/` has them and their clients; those that take long to install or to run are
+//! left to `.ci/run applications`.
 
 use shoal_tests::{
     heavy::take_turn,

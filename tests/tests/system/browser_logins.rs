@@ -76,7 +76,8 @@ async fn shop() -> (Origin, String) {
     (origin, text)
 }
 
-/// The code on the page of a failed login, and the reason that the node tells for the request's id there.
+/// The code on the page of a failed login, and the reason that the node tells for the request's id
+/// there.
 async fn failure(page: &Answer, node: &Node) -> (u16, String) {
     let id = page.fields.get("x-request-id").expect("an id");
     assert!(

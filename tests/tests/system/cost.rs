@@ -13,8 +13,8 @@ use shoal_tests::{
 };
 use std::net::SocketAddr;
 
-/// An endpoint that responds in chunks with the header, `body`, `trailer` and `status` that the request names. `|` stands for a line break
-/// in the body. With `hang`, the response does not end.
+/// An endpoint that responds in chunks with the header, `body`, `trailer` and `status` that the
+/// request names. `|` stands for a line break in the body. With `hang`, the response does not end.
 async fn mirror() -> Origin {
     Origin::start(|exchange| {
         Box::pin(async move {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn an_address_that_swallows_connections_is_given_up_in_time() {
-    // The backlog of a listener that never accepts fills up; the next connection gets no answer at all.
+    // The backlog of a listener that never accepts fills up; the next connection gets no answer at
+    // all.
     let listener = {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket

@@ -1,5 +1,6 @@
-//! A service is treated alike, however it is reached. Each setting is tried on a plain route to the service, and on routes that reach it
-//! only in another way, behind a decoy that differs from it. All are tried with and without `transparent` and a processor.
+//! A service is treated alike, however it is reached. Each setting is tried on a plain route to the
+//! service, and on routes that reach it only in another way, behind a decoy that differs from it.
+//! All are tried with and without `transparent` and a processor.
 
 use super::processors::python_processor;
 use serde_json::json;
@@ -11,7 +12,8 @@ use shoal_tests::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The keys of a route for each way. `$TO` stands for the keys that name the service, and `$RULES` for those that an operation may have.
+/// The keys of a route for each way. `$TO` stands for the keys that name the service, and `$RULES`
+/// for those that an operation may have.
 const WAYS: [(&str, &str); 8] = [
     ("plain", "$TO\n$RULES"),
     (
@@ -412,7 +414,8 @@ async fn service() -> Origin {
     .await
 }
 
-/// Returns the settings with which some way differs from the plain route, each with its first difference.
+/// Returns the settings with which some way differs from the plain route, each with its first
+/// difference.
 async fn differences(
     release: &Release,
     number: u8,

@@ -28,8 +28,8 @@ fn service(names: &NameServer, keys: &str) -> String {
     )
 }
 
-/// A service whose one endpoint is [`NAME`] at the port of these origins. They are asked in turn: by latency, one slow answer would keep an
-/// address waiting for longer than a test does.
+/// A service whose one endpoint is [`NAME`] at the port of these origins. They are asked in turn:
+/// by latency, one slow answer would keep an address waiting for longer than a test does.
 fn named(names: &NameServer, origins: &[Origin], keys: &str) -> String {
     service(
         names,

@@ -11,7 +11,8 @@ use shoal_tests::{
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Runs `shoal upstreams VERB up ENDPOINT FLAGS`, and returns its exit code and all that it has printed.
+/// Runs `shoal upstreams VERB up ENDPOINT FLAGS`, and returns its exit code and all that it has
+/// printed.
 async fn command(node: &Node, verb: &str, origin: &Origin, flags: &[&str]) -> (i32, String) {
     let admin = node
         .running()

@@ -1,4 +1,5 @@
-//! FastAPI, and Django REST framework in gunicorn, stand behind their own documents. `tests/frameworks/` has them and their callers.
+//! FastAPI, and Django REST framework in gunicorn, stand behind their own documents.
+//! `tests/frameworks/` has them and their callers.
 
 use futures_util::future::join_all;
 use shoal_tests::{

@@ -1,4 +1,5 @@
-//! The Helm chart, installed by `helm` in a real API server. A stand-in for the kubelet runs the pods.
+//! The Helm chart, installed by `helm` in a real API server. A stand-in for the kubelet runs the
+//! pods.
 
 mod rotation;
 mod state;

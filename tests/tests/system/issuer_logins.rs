@@ -1,5 +1,5 @@
-//! The login for browsers follows what a real issuer says of its users. `tests/issuers/` has the issuers and the steps;
-//! those other than npm's `oidc-provider` are left to `.ci/run issuers`.
+//! The login for browsers follows what a real issuer says of its users. `tests/issuers/` has the
+//! issuers and the steps; those other than npm's `oidc-provider` are left to `.ci/run issuers`.
 
 use shoal_tests::peers::{beside_build, missing, printed, run, shoal_program};
 

@@ -1,4 +1,5 @@
-//! Secrets and certificates come from Azure Key Vault, are followed when they are rotated, and are kept while it is away.
+//! Secrets and certificates come from Azure Key Vault, are followed when they are rotated, and are
+//! kept while it is away.
 
 use serde_json::json;
 use shoal_tests::{

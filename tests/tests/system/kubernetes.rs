@@ -1,4 +1,5 @@
-//! The pods of a Service of Kubernetes as endpoints, with a real API server. Pods are origins on loopback.
+//! The pods of a Service of Kubernetes as endpoints, with a real API server. Pods are origins on
+//! loopback.
 
 use serde_json::{Value, json};
 use shoal_tests::{
@@ -20,8 +21,8 @@ use tokio::sync::watch;
 
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices";
 
-/// A Kubernetes cluster with the Service `orders` in the namespace `shop`, and a service account `gateway` that may read the pods there,
-/// but not watch Services.
+/// A Kubernetes cluster with the Service `orders` in the namespace `shop`, and a service account
+/// `gateway` that may read the pods there, but not watch Services.
 async fn shop() -> KubernetesCluster {
     let cluster = KubernetesCluster::start().await;
     let roles = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop";
@@ -75,7 +76,8 @@ async fn create_service(cluster: &KubernetesCluster, name: &str) {
         .await;
 }
 
-/// The slice `name` of a Service with these pods: the last number of the address, with `-` before those that end.
+/// The slice `name` of a Service with these pods: the last number of the address, with `-` before
+/// those that end.
 fn slice(service: &str, name: &str, port: u16, pods: &[i16]) -> Value {
     let pod = |pod: &i16| {
         let conditions = json!({ "ready": *pod > 0, "serving": true, "terminating": *pod < 0 });
@@ -343,8 +345,9 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
     serves(&reader).await;
 }
 
-/// An API server with one pod at the port in `pod`. Like one that was restored from a backup, it accepts every watch and reports nothing.
-/// Its watches end when `pod` changes, in good order if `is_orderly`.
+/// An API server with one pod at the port in `pod`. Like one that was restored from a backup, it
+/// accepts every watch and reports nothing. Its watches end when `pod` changes, in good order if
+/// `is_orderly`.
 async fn restored_api_server(pod: watch::Receiver<u16>, is_orderly: bool) -> Origin {
     Origin::start(move |exchange| {
         let mut pod = pod.clone();

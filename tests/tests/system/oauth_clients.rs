@@ -1,4 +1,5 @@
-//! Programs get a token of the cluster, use it and revoke it, with the settings that they usually have.
+//! Programs get a token of the cluster, use it and revoke it, with the settings that they usually
+//! have.
 
 use rcgen::{KeyPair, PKCS_RSA_SHA256};
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Gateways, routes and Ingresses in a real API server. Its definitions keep unknown fields and set no defaults. Pods are origins on loopback.
+//! Gateways, routes and Ingresses in a real API server. Its definitions keep unknown fields and set
+//! no defaults. Pods are origins on loopback.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use node::lifecycle::reload::{ConfigFiles, ReloadOutcome};
@@ -27,7 +28,8 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices";
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/shop/ingresses";
 const SECRETS: &str = "/api/v1/namespaces/shop/secrets";
 
-/// A cluster with the rights that the chart gives, and with the namespace `shop`. The nodes' file for it follows.
+/// A cluster with the rights that the chart gives, and with the namespace `shop`. The nodes' file
+/// for it follows.
 async fn shop() -> (KubernetesCluster, String) {
     let api = KubernetesCluster::start().await;
     for (kind, plural) in [
@@ -445,7 +447,8 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
     );
     get(&node, "/web/admin/secrets").await.refuses(503, "E5310");
 
-    // The node's own file has no route, and is reloaded all the same. One that has lost `[kubernetes]` is incomplete.
+    // The node's own file has no route, and is reloaded all the same. One that has lost
+    // `[kubernetes]` is incomplete.
     let path = seat.state_dir().join("shoal.toml");
     let whole = format!(
         "{}[defaults]\nresponse.set.x-reloaded = 'yes'\n",

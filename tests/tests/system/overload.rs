@@ -1,4 +1,5 @@
-//! An overloaded service: what its callers get, and what operators see. How well it is protected is for the simulator to show.
+//! An overloaded service: what its callers get, and what operators see. How well it is protected is
+//! for the simulator to show.
 
 use http::Method;
 use serde_json::{Value, json};

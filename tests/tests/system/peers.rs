@@ -197,7 +197,8 @@ async fn h2load_meets_no_failure() {
 const CALLERS: usize = 16;
 const EACH: usize = 64;
 
-/// nginx ends an HTTP/2 connection after `keepalive_requests`, by a GOAWAY that leaves the streams before it alone.
+/// nginx ends an HTTP/2 connection after `keepalive_requests`, by a GOAWAY that leaves the streams
+/// before it alone.
 #[tokio::test]
 async fn no_request_fails_where_nginx_ends_its_http_2_connections_all_the_time() {
     let folder = tempfile::tempdir().expect("a folder");

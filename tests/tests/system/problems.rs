@@ -1,4 +1,5 @@
-//! What is wrong at one node is named at every other, with its cause, and goes from the list when it is over.
+//! What is wrong at one node is named at every other, with its cause, and goes from the list when
+//! it is over.
 
 use serde_json::Value;
 use shoal_tests::{
@@ -40,7 +41,8 @@ async fn status(node: &Node) -> (Option<i32>, String) {
     )
 }
 
-/// Has endpoints, a processor, an issuer, a Redis, a broker and a collector that fail, and a certificate that soon expires.
+/// Has endpoints, a processor, an issuer, a Redis, a broker and a collector that fail, and a
+/// certificate that soon expires.
 fn troubled(authority: &Authority, origins: [&Origin; 4], calls: &H2Origin) -> String {
     let [good, erring, slow, cut] = origins.map(Origin::url);
     let dead = unused_address();

@@ -376,7 +376,8 @@ async fn a_store_that_dies_hangs_or_babbles_costs_no_request_and_a_moment_at_mos
     until_store(&gateway, false).await;
     redis_server.signal("CONT").await;
     until_store(&gateway, true).await;
-    // Five requests wait for the missing answer, and then none. The node's probes run the script, too.
+    // Five requests wait for the missing answer, and then none. The node's probes run the script,
+    // too.
     let counts = tell(store, "INFO commandstats").await;
     let asked = counts.lines().find_map(|line| {
         line.strip_prefix("cmdstat_evalsha:calls=")?
@@ -519,7 +520,8 @@ fn entra_token(number: usize) -> String {
     )
 }
 
-/// Issues the tokens with the numbers 1, 2, 3, 3 and so on, each for two seconds. Returns it with the line of `[redis]` that asks it.
+/// Issues the tokens with the numbers 1, 2, 3, 3 and so on, each for two seconds. Returns it with
+/// the line of `[redis]` that asks it.
 async fn metadata_service() -> (Origin, String) {
     let count = AtomicUsize::new(0);
     let service = Origin::start(move |exchange| {

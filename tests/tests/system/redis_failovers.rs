@@ -1,4 +1,5 @@
-//! Failovers of real Redis servers under steady writes, with the access rights that the manual lists.
+//! Failovers of real Redis servers under steady writes, with the access rights that the manual
+//! lists.
 //!
 //! `SHOAL_REDIS_SERVER` names another program, such as Valkey's.
 
@@ -136,7 +137,8 @@ async fn gateway(redis: &str) -> (Cluster, Node, Origin) {
     (cluster, node, origin)
 }
 
-/// A caller that sends a hundred messages a second, with the bodies and times of those that were confirmed.
+/// A caller that sends a hundred messages a second, with the bodies and times of those that were
+/// confirmed.
 struct Writer(Arc<Mutex<Vec<(String, Instant)>>>);
 
 impl Writer {

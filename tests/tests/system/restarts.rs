@@ -9,7 +9,8 @@ use shoal_tests::{
 };
 use std::{path::Path, time::Duration};
 
-/// Starts processes with the numbers from `first` on. Those whose names begin with `us` are in a second region.
+/// Starts processes with the numbers from `first` on. Those whose names begin with `us` are in a
+/// second region.
 async fn processes(
     release: &Release,
     folder: &Path,
@@ -108,7 +109,8 @@ async fn a_half_used_quota_is_not_overspent_right_after_one_two_or_all_of_five_p
         for node in &nodes {
             node.until_ready().await;
         }
-        // How exact the quota is from here on depends on the speed of messages, and is for the scenario `quotas` of the simulator.
+        // How exact the quota is from here on depends on the speed of messages, and is for the
+        // scenario `quotas` of the simulator.
         for node in &nodes {
             let page = node
                 .order(

@@ -1,4 +1,5 @@
-//! A service manager holds the listening socket, as systemd does, and passes it to each process of the node.
+//! A service manager holds the listening socket, as systemd does, and passes it to each process of
+//! the node.
 
 use shoal_tests::{
     Caller, Origin, get, in_front_of,

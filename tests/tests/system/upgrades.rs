@@ -196,7 +196,8 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     let sending: Vec<_> = (0..3)
         .map(|_| tokio::spawn(balancer.clone().send(key.clone())))
         .collect();
-    // Twice by each node. A request that comes while the nodes compare what they have counted may be refused early.
+    // Twice by each node. A request that comes while the nodes compare what they have counted may
+    // be refused early.
     until("a limit that is used up", || {
         balancer.refused_in_a_row.load(Relaxed) >= 6
     })

@@ -1,4 +1,5 @@
-//! The program with several workers: each serves its own connections, and all share the node's pools.
+//! The program with several workers: each serves its own connections, and all share the node's
+//! pools.
 
 use futures_util::future::join_all;
 use http::Method;

@@ -1,5 +1,5 @@
-//! Checks rules of the source tree that the compiler does not know: which crate may import which, where waiting is
-//! allowed, names, and what the repository may contain.
+//! Checks rules of the source tree that the compiler does not know: which crate may import which,
+//! where waiting is allowed, names, and what the repository may contain.
 //!
 //! Exceptions stand in the table beside the rule, with their reason.
 
@@ -184,7 +184,8 @@ const EMPTY_NAMES: &[&str] = &[
     "helper", "helpers", "misc",
 ];
 
-/// The files that may write status codes. All others pass on or compare what an endpoint or `rejection.rs` decided.
+/// The files that may write status codes. All others pass on or compare what an endpoint or
+/// `rejection.rs` decided.
 const STATUS_CODES: &[(&str, &str)] = &[
     (
         "node/data_plane/src/request/rejection",
@@ -283,7 +284,8 @@ const TOP_LEVEL: &[&str] = &[
     "tests",
 ];
 
-/// Folders of machines that the project was built on; written apart so that this file passes its own rule.
+/// Folders of machines that the project was built on; written apart so that this file passes its
+/// own rule.
 const MACHINE_PATHS: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/ro", "ot/"),
@@ -570,7 +572,8 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Every file of the repository with forward slashes: git's own list, or what lies there where this is no clone.
+/// Every file of the repository with forward slashes: git's own list, or what lies there where this
+/// is no clone.
 fn tree() -> BTreeSet<String> {
     let git = Command::new("git")
         .args([
@@ -666,7 +669,8 @@ fn package_of(folder: &str) -> String {
         .into()
 }
 
-/// Every dependency of a crate, of whatever kind and for whatever target: the name it uses, and the package behind it.
+/// Every dependency of a crate, of whatever kind and for whatever target: the name it uses, and the
+/// package behind it.
 fn imports(folder: &str) -> BTreeMap<String, String> {
     const KINDS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
     let manifest = manifest(&format!("{folder}/Cargo.toml"));

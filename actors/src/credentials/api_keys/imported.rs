@@ -1,11 +1,14 @@
 //! API keys imported from other gateways.
 //!
-//! An imported key is an arbitrary string that contains no id. Its id is therefore a prefix of its hash (the HMAC of its SHA-256), so that
-//! it is found without a search, and nodes that import the same key create the same record. The id depends on the pepper, the cluster
-//! secret used for the HMAC. While the cluster has several peppers, a key may have one record for each, of which at most one is valid.
-//! A key that has moved to another pepper keeps its id, and is found by an alias.
+//! An imported key is an arbitrary string that contains no id. Its id is therefore a prefix of its
+//! hash (the HMAC of its SHA-256), so that it is found without a search, and nodes that import the
+//! same key create the same record. The id depends on the pepper, the cluster secret used for the
+//! HMAC. While the cluster has several peppers, a key may have one record for each, of which at
+//! most one is valid. A key that has moved to another pepper keeps its id, and is found by an
+//! alias.
 //!
-//! After its first verification, an imported key is looked up by a shorter hash: see [`KeyShortcuts`].
+//! After its first verification, an imported key is looked up by a shorter hash: see
+//! [`KeyShortcuts`].
 
 use super::{
     ApiKey, ApiKeyId, ApiKeyRegistry, Pepper, proof_content, shard_and_tag, short_hash::ShortHash,
@@ -24,10 +27,12 @@ use std::{
     time::SystemTime,
 };
 
-/// The `env` of API keys imported from other gateways. Unlike the cluster's own keys, they have no environment name in their text.
+/// The `env` of API keys imported from other gateways. Unlike the cluster's own keys, they have no
+/// environment name in their text.
 pub const IMPORTED_ENV: &str = "imported";
 
-/// The id and HMAC of an API key imported from another gateway. Both depend on the pepper (cluster secret) that they were made with.
+/// The id and HMAC of an API key imported from another gateway. Both depend on the pepper (cluster
+/// secret) that they were made with.
 pub struct ImportedApiKey {
     pub id: ApiKeyId,
     pub pepper: KeyId,
@@ -45,7 +50,8 @@ impl ImportedApiKey {
         })
     }
 
-    /// Returns what the imported API key's replicated record stores to verify the key: its hash, owner and source.
+    /// Returns what the imported API key's replicated record stores to verify the key: its hash,
+    /// owner and source.
     pub fn to_proof(
         &self,
         source: Arc<str>,
@@ -77,7 +83,8 @@ fn id_of_hash(hash: &[u8; 32]) -> ApiKeyId {
 }
 
 impl ApiKey {
-    /// For an imported key that has moved to another pepper, returns the id that a first import would give it now.
+    /// For an imported key that has moved to another pepper, returns the id that a first import
+    /// would give it now.
     pub fn alias(&self) -> Option<ApiKeyId> {
         self.is_imported
             .then(|| id_of_hash(&self.hash))
@@ -115,8 +122,8 @@ impl ApiKeyRegistry {
         Some(imported)
     }
 
-    /// Returns the id and HMAC that the imported API key with this SHA-256 has under each pepper (cluster secret), the active pepper first.
-    /// Empty while the node has no pepper.
+    /// Returns the id and HMAC that the imported API key with this SHA-256 has under each pepper
+    /// (cluster secret), the active pepper first. Empty while the node has no pepper.
     pub fn imported_key(&self, sha256: &[u8; 32]) -> Vec<ImportedApiKey> {
         let mut all: Vec<_> = self
             .peppers
@@ -135,8 +142,8 @@ impl ApiKeyRegistry {
         all
     }
 
-    /// Whether a header value is an imported API key, valid or not. Imported keys have no fixed format, so [`contains_api_key`] cannot
-    /// recognise them.
+    /// Whether a header value is an imported API key, valid or not. Imported keys have no fixed
+    /// format, so [`contains_api_key`] cannot recognise them.
     ///
     /// [`contains_api_key`]: super::contains_api_key
     pub fn contains_imported_key(&self, value: &[u8]) -> bool {
@@ -144,7 +151,8 @@ impl ApiKeyRegistry {
             .is_some()
     }
 
-    /// Verifies the text `shown` and returns the imported API key that it matches, even an expired or revoked one.
+    /// Verifies the text `shown` and returns the imported API key that it matches, even an expired
+    /// or revoked one.
     pub(super) fn prove_imported(&self, shown: &[u8], now: u64) -> Option<Arc<ApiKey>> {
         if !self.has_imported.load(Relaxed) {
             return None;
@@ -192,8 +200,8 @@ impl ApiKeyRegistry {
         Some(key)
     }
 
-    /// Returns the imported API key whose text is `shown`, if it was verified before and has not changed since. `short` is the text's fast
-    /// hash.
+    /// Returns the imported API key whose text is `shown`, if it was verified before and has not
+    /// changed since. `short` is the text's fast hash.
     fn recognise_imported(&self, shown: &[u8], short: u64) -> Option<Arc<ApiKey>> {
         let (shard, tag) = self.shortcuts.get()?.find(shown)?;
         let shard = self.shards.get()?.load(shard)?;
@@ -204,20 +212,23 @@ impl ApiKeyRegistry {
     }
 }
 
-/// The capacity of the lookup cache for verified imported keys. New entries evict others, and an evicted key is verified again.
+/// The capacity of the lookup cache for verified imported keys. New entries evict others, and an
+/// evicted key is verified again.
 const SHORTCUTS: usize = 1 << 16;
-/// The associativity of the lookup cache for imported API keys: the slots in which one key's entry can be stored. They share a cache line.
+/// The associativity of the lookup cache for imported API keys: the slots in which one key's entry
+/// can be stored. They share a cache line.
 const WAYS: usize = 8;
 
-/// A cache from the text of an imported API key to the shard and tag where the key was found. A wrong entry does no harm, because the text
-/// is still checked against the key.
+/// A cache from the text of an imported API key to the shard and tag where the key was found. A
+/// wrong entry does no harm, because the text is still checked against the key.
 ///
-/// The cache's hash has other coefficients than the hash of that check. A guess is therefore compared with a few keys only, and not with
-/// all.
+/// The cache's hash has other coefficients than the hash of that check. A guess is therefore
+/// compared with a few keys only, and not with all.
 pub(super) struct KeyShortcuts {
     hash: ShortHash,
-    /// The entries of the lookup cache for imported API keys. Each has 18 bits of the key text's hash, 14 bits for the key's shard in the
-    /// registry, and 32 for the tag that finds it in that shard.
+    /// The entries of the lookup cache for imported API keys. Each has 18 bits of the key text's
+    /// hash, 14 bits for the key's shard in the registry, and 32 for the tag that finds it in that
+    /// shard.
     places: Box<[[AtomicU64; WAYS]]>,
 }
 

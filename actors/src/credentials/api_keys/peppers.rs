@@ -1,4 +1,5 @@
-//! The peppers of the registry: what is hashed and encrypted with them, and how keys move from an old one to the active one.
+//! The peppers of the registry: what is hashed and encrypted with them, and how keys move from an
+//! old one to the active one.
 //!
 //! Only a key's text gives its hash under another pepper, so a key moves when it is used.
 
@@ -49,14 +50,16 @@ impl ApiKey {
 }
 
 impl ApiKeyRegistry {
-    /// The number of valid keys that cannot be verified, because the cluster secret (pepper) that hashed them is not in the keyring.
+    /// The number of valid keys that cannot be verified, because the cluster secret (pepper) that
+    /// hashed them is not in the keyring.
     pub fn count_unverifiable(&self, wall: SystemTime) -> usize {
         self.all()
             .filter(|key| key.check_valid(wall).is_ok() && !self.can_verify(key))
             .count()
     }
 
-    /// Whether the node holds the pepper (a secret of the cluster) with which this API key was hashed.
+    /// Whether the node holds the pepper (a secret of the cluster) with which this API key was
+    /// hashed.
     pub fn can_verify(&self, key: &ApiKey) -> bool {
         self.peppers
             .load()
@@ -71,7 +74,8 @@ impl ApiKeyRegistry {
             .collect()
     }
 
-    /// Loads the peppers from the keyring. New keys use the active one; existing keys may use any of them.
+    /// Loads the peppers from the keyring. New keys use the active one; existing keys may use any
+    /// of them.
     pub fn set_peppers(&self, keyring: &Keyring) {
         self.set_peppers_and_keep(keyring, &[]);
     }
@@ -147,8 +151,8 @@ impl ApiKeyRegistry {
             .any(|pepper| Some(pepper.id) == id)
     }
 
-    /// Encrypts `secret` so that only nodes of the cluster can read it. Returns the id of the pepper (cluster secret) used and the
-    /// ciphertext, or `None` while the node has no pepper.
+    /// Encrypts `secret` so that only nodes of the cluster can read it. Returns the id of the
+    /// pepper (cluster secret) used and the ciphertext, or `None` while the node has no pepper.
     pub fn seal(&self, secret: &[u8]) -> Option<(KeyId, Vec<u8>)> {
         let pepper = self.peppers.load().first().cloned()?;
         let mut sealed = secret.to_vec();
@@ -175,8 +179,8 @@ impl ApiKeyRegistry {
         self.peppers.load().first().map(|pepper| pepper.id)
     }
 
-    /// Derives a key for `purpose` from a pepper (a secret of the cluster). `purpose` has to begin with a word that no other use of the
-    /// pepper begins with.
+    /// Derives a key for `purpose` from a pepper (a secret of the cluster). `purpose` has to begin
+    /// with a word that no other use of the pepper begins with.
     pub(crate) fn derive(&self, pepper: KeyId, purpose: &[u8]) -> Option<hmac::Tag> {
         Some(hmac::sign(
             &self
@@ -189,7 +193,8 @@ impl ApiKeyRegistry {
         ))
     }
 
-    /// A keyed hash of a text, by which it can be recognised without being stored. It is the same on all nodes of a cluster.
+    /// A keyed hash of a text, by which it can be recognised without being stored. It is the same
+    /// on all nodes of a cluster.
     pub fn keyed_hash(&self, text: &[u8]) -> Option<u128> {
         let pepper = self.peppers.load().first().cloned()?;
         let signed = hmac::sign(&pepper.key, &[b"mark ", text].concat());

@@ -10,7 +10,8 @@ use strum::IntoStaticStr;
 pub enum KeyRefusal {
     /// The key is malformed, or is not in the registry. Callers are not told which.
     Unknown,
-    /// The API key was revoked. This reason, `Expired` and `Disabled` are given only to callers that have presented the whole correct key.
+    /// The API key was revoked. This reason, `Expired` and `Disabled` are given only to callers
+    /// that have presented the whole correct key.
     Revoked,
     Expired,
     Disabled,

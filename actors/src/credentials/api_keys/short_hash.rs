@@ -1,8 +1,9 @@
 //! A short keyed hash, by which a node recognises keys that it has verified before.
 //!
-//! Without the hash function's secret coefficients, the hash of a string can be guessed with a chance of 1 in 2^64, even if that of another
-//! string is known (multilinear hashing: Lemire and Kaser 2014, "Strongly universal string hashing is fast"). This holds as long as no hash
-//! leaves the process.
+//! Without the hash function's secret coefficients, the hash of a string can be guessed with a
+//! chance of 1 in 2^64, even if that of another string is known (multilinear hashing: Lemire and
+//! Kaser 2014, "Strongly universal string hashing is fast"). This holds as long as no hash leaves
+//! the process.
 
 use crate::credentials::api_key_format::LENGTH_MAX;
 use aws_lc_rs::hmac;
@@ -34,12 +35,14 @@ impl ShortHash {
         }
     }
 
-    /// Returns the fast 64-bit keyed hash of an API key's text, or `None` if `text` is shorter than 8 bytes or longer than any key.
+    /// Returns the fast 64-bit keyed hash of an API key's text, or `None` if `text` is shorter than
+    /// 8 bytes or longer than any key.
     pub(super) fn hash_of(&self, text: &[u8]) -> Option<u64> {
         if text.len() > LENGTH_MAX {
             return None;
         }
-        // The last 8 bytes are hashed as one more word. They overlap with the word before, so no byte is left out.
+        // The last 8 bytes are hashed as one more word. They overlap with the word before, so no
+        // byte is left out.
         let last = text.last_chunk()?;
         let words = text.as_chunks().0.iter().zip(&self.words);
         let begin = self

@@ -464,7 +464,8 @@ fn an_imported_key_stays_valid_while_the_pepper_is_replaced() {
         .expect("it is held");
     node.keys.set_peppers(&rotated);
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
-    // The next import makes a record with the new pepper and ends the old one. Nodes that still use the old pepper accept the key, too.
+    // The next import makes a record with the new pepper and ends the old one. Nodes that still use
+    // the old pepper accept the key, too.
     let new = node.import(key.reveal(), "acme", &ApiKeyTerms::default());
     node.keys.set_peppers(&keyring(2));
     node.import(

@@ -1,4 +1,5 @@
-//! Parses a JWT in compact serialisation (RFC 7515, section 7.1). Its content must not be trusted until its signature has been verified.
+//! Parses a JWT in compact serialisation (RFC 7515, section 7.1). Its content must not be trusted
+//! until its signature has been verified.
 
 use super::{TokenRefusal, strict_json::parse_object};
 use crate::credentials::claims::Claims;
@@ -59,11 +60,13 @@ impl<'t> CompactToken<'t> {
                 ));
             }
         };
-        // Checked here, too, because the signature is not part of what is signed: a second spelling of it would be a second token.
+        // Checked here, too, because the signature is not part of what is signed: a second spelling
+        // of it would be a second token.
         if signature.is_empty() || BASE64.decode(signature).is_err() {
             return Err(TokenRefusal::Malformed("its signature is not in base64url"));
         }
-        // Some issuers write `zip` or `cty` into plain tokens, so they only explain a payload that cannot be read.
+        // Some issuers write `zip` or `cty` into plain tokens, so they only explain a payload that
+        // cannot be read.
         let why = match header.get("cty").and_then(Value::as_str) {
             _ if header.contains_key("zip") => "it is compressed",
             Some(kind) if kind.eq_ignore_ascii_case("jwt") => "it contains another token",
@@ -83,8 +86,9 @@ impl<'t> CompactToken<'t> {
 const NOT_COMPACT: TokenRefusal =
     TokenRefusal::Malformed("it does not have the three parts of a signed token");
 
-/// Members of a header that change what the token means. Ignoring them would accept what the issuer did not sign. `jku`, `x5u`, `x5c` and `jwk`
-/// name keys that the token brings itself, and are never used.
+/// Members of a header that change what the token means. Ignoring them would accept what the issuer
+/// did not sign. `jku`, `x5u`, `x5c` and `jwk` name keys that the token brings itself, and are
+/// never used.
 const NOT_SUPPORTED: [(&str, &str); 3] = [
     (
         "crit",
@@ -103,7 +107,8 @@ fn object(part: &str, why: &'static str) -> Result<Map<String, Value>, TokenRefu
         .ok_or(TokenRefusal::Malformed(why))
 }
 
-/// Parses the `alg` of a token or key. Names are compared exactly, so `None` and `nOnE` are refused like `none`.
+/// Parses the `alg` of a token or key. Names are compared exactly, so `None` and `nOnE` are refused
+/// like `none`.
 pub(super) fn algorithm(name: &str) -> Option<TokenAlgorithm> {
     name.parse().ok()
 }

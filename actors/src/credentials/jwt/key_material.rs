@@ -1,14 +1,17 @@
-//! Parses the numeric parameters of a JWK (RFC 7518, section 6), including the non-standard encodings that issuers use in practice.
+//! Parses the numeric parameters of a JWK (RFC 7518, section 6), including the non-standard
+//! encodings that issuers use in practice.
 //!
-//! The operator of a gateway cannot fix the issuer, so every encoding of the same number is accepted: with a leading zero byte (as Java
-//! writes it), without the leading zeros of a coordinate, with `=` padding, and in base64 or base64url.
+//! The operator of a gateway cannot fix the issuer, so every encoding of the same number is
+//! accepted: with a leading zero byte (as Java writes it), without the leading zeros of a
+//! coordinate, with `=` padding, and in base64 or base64url.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{AlgorithmFamily, DecodingKey};
 use serde_json::Value;
 use std::{fmt, ops::RangeInclusive};
 
-/// The sizes of RSA keys that signatures are verified with. RFC 7518, section 3.3, demands the lower one.
+/// The sizes of RSA keys that signatures are verified with. RFC 7518, section 3.3, demands the
+/// lower one.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 
 /// Why an issuer's key cannot be used to verify JWTs.
@@ -102,7 +105,8 @@ pub(super) fn check_der(key: &DecodingKey) -> Result<(), KeyFault> {
     bits.map_or(Ok(()), |bits| check_size(bits as usize))
 }
 
-/// Checks the size of an RSA key, rounded up to whole bytes because a product of two primes of 1024 bits may have 2047.
+/// Checks the size of an RSA key, rounded up to whole bytes because a product of two primes of 1024
+/// bits may have 2047.
 fn check_size(bits: usize) -> Result<(), KeyFault> {
     if RSA_BITS.contains(&bits.next_multiple_of(8)) {
         Ok(())

@@ -33,7 +33,8 @@ pub struct VerifyingKey {
 }
 
 impl KeySet {
-    /// Parses a JWKS (RFC 7517, section 5), skipping unusable keys. Fails if no key is usable, unless a key was skipped for its size.
+    /// Parses a JWKS (RFC 7517, section 5), skipping unusable keys. Fails if no key is usable,
+    /// unless a key was skipped for its size.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         let members = parse_object(text).ok_or("it is not JSON")?;
@@ -135,8 +136,8 @@ impl KeySet {
         &self.unused
     }
 
-    /// Finds a key that was rejected as unusable and may have signed the token. Keys are matched by key id. If the token or the key has no
-    /// id, a key matches if it was rejected for its size.
+    /// Finds a key that was rejected as unusable and may have signed the token. Keys are matched by
+    /// key id. If the token or the key has no id, a key matches if it was rejected for its size.
     pub fn unused_key(&self, id: Option<&str>) -> Option<&UnusedKey> {
         self.unused
             .iter()
@@ -146,8 +147,8 @@ impl KeySet {
             })
     }
 
-    /// Returns the keys that may have signed a token: those that fit its algorithm and its key id. Ids are compared only if both the token
-    /// and the key have one.
+    /// Returns the keys that may have signed a token: those that fit its algorithm and its key id.
+    /// Ids are compared only if both the token and the key have one.
     pub fn candidates<'k>(
         &'k self,
         id: Option<&str>,
@@ -161,7 +162,8 @@ impl KeySet {
             .filter(move |key| key.is_for(algorithm))
     }
 
-    /// Whether the set has a key with this key id, or a key without an id, which may be the one that is meant.
+    /// Whether the set has a key with this key id, or a key without an id, which may be the one
+    /// that is meant.
     pub fn knows(&self, id: &str) -> bool {
         self.keys
             .iter()

@@ -22,7 +22,8 @@ pub enum TokenRefusal {
     NoAudience(String),
     /// The token is for Microsoft Graph.
     ForGraph,
-    /// The token has expired. This reason, `NotYetValid` and `Revoked` are only found after the signature has been verified.
+    /// The token has expired. This reason, `NotYetValid` and `Revoked` are only found after the
+    /// signature has been verified.
     Expired {
         seconds_ago: u64,
     },
@@ -33,14 +34,16 @@ pub enum TokenRefusal {
     Revoked,
     /// The issuer says that the token is not active.
     Inactive,
-    /// The issuer knows the token, but it is not an access token that its bearer may use; with the reason.
+    /// The issuer knows the token, but it is not an access token that its bearer may use; with the
+    /// reason.
     NotBearer(&'static str),
     /// The issuer's keys have never arrived, or are too old. The token may be valid.
     NoKeys,
 }
 
 impl TokenRefusal {
-    /// Returns the error message for callers. It reveals nothing that the token's owner cannot read in the token.
+    /// Returns the error message for callers. It reveals nothing that the token's owner cannot read
+    /// in the token.
     pub fn caller_text(&self) -> &'static str {
         match self {
             Self::Malformed(_) => "the token is not a signed JWT that this address accepts",

@@ -1,4 +1,5 @@
-//! Parses the JSON in tokens. Unlike `serde_json`, it refuses objects with duplicate keys, because two parsers could pick different values.
+//! Parses the JSON in tokens. Unlike `serde_json`, it refuses objects with duplicate keys, because
+//! two parsers could pick different values.
 
 use crate::credentials::long_integers::keep_digits;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};

@@ -1,7 +1,9 @@
-//! A fixed-size map whose keys are hashes. Each key maps to a group of 16 entries. If the group is full, a new entry evicts the group's
-//! least valuable one, so no operation has to search the whole map while requests wait for its lock.
+//! A fixed-size map whose keys are hashes. Each key maps to a group of 16 entries. If the group is
+//! full, a new entry evicts the group's least valuable one, so no operation has to search the whole
+//! map while requests wait for its lock.
 //!
-//! Keys are hashes that callers cannot compute, so an attacker who wants to displace one entry has to fill all groups.
+//! Keys are hashes that callers cannot compute, so an attacker who wants to displace one entry has
+//! to fill all groups.
 
 const GROUP: usize = 16;
 
@@ -29,8 +31,9 @@ impl<V> BoundedMap<V> {
             .map(|(_, value)| value)
     }
 
-    /// Returns the value of `key`, and inserts the result of `new` if the key is absent. If the key's group of entries is full, the entry
-    /// with the lowest `worth` is evicted and passed to `new`.
+    /// Returns the value of `key`, and inserts the result of `new` if the key is absent. If the
+    /// key's group of entries is full, the entry with the lowest `worth` is evicted and passed to
+    /// `new`.
     pub(super) fn get_or_insert<W: Ord>(
         &mut self,
         key: u64,

@@ -1,5 +1,6 @@
-//! Remembers the networks from which each account has signed in lately. Only a successful login adds a network, so an attacker cannot fill
-//! the table. An account with many networks evicts its own oldest ones.
+//! Remembers the networks from which each account has signed in lately. Only a successful login
+//! adds a network, so an attacker cannot fill the table. An account with many networks evicts its
+//! own oldest ones.
 
 use super::{LoginKey, bounded_map::BoundedMap};
 use std::time::{Duration, Instant};
@@ -7,7 +8,8 @@ use std::time::{Duration, Instant};
 /// How long login throttling remembers a network after an account's last successful login from it.
 const KNOWN_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// The most login names for which the networks of successful logins are remembered. Together they take at most 13 MB.
+/// The most login names for which the networks of successful logins are remembered. Together they
+/// take at most 13 MB.
 const NAMES_MAX: usize = 8192;
 /// The most networks of successful logins that are remembered per login name.
 const NETWORKS_MAX: usize = 50;

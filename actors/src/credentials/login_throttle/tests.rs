@@ -21,7 +21,8 @@ fn guess(throttle: &LoginThrottle, name: &str, from: IpAddr, now: Instant) -> bo
     may
 }
 
-/// Returns a throttle in which `name` has had failed logins from so many addresses that only one address may try at a time.
+/// Returns a throttle in which `name` has had failed logins from so many addresses that only one
+/// address may try at a time.
 fn attacked(name: &str, now: Instant) -> LoginThrottle {
     let throttle = LoginThrottle::default();
     assert!((0..FREE_TRIES_OF_NAME).all(|number| guess(&throttle, name, bot(number), now)));

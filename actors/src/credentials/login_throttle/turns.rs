@@ -1,9 +1,10 @@
 //! Decides which address may try to log in to an account that is under attack from many addresses.
 //!
-//! Time is divided into rounds. Each address that attempts a login during a round enters a lottery, and only the winner may try in the next
-//! round, until it sends a wrong secret. Frequent attempts do not help, because an address keeps the same lottery number for a whole round.
-//! Addresses with fewer failed logins win first, so the account's owner at a new address comes before all attackers that have already
-//! tried.
+//! Time is divided into rounds. Each address that attempts a login during a round enters a lottery,
+//! and only the winner may try in the next round, until it sends a wrong secret. Frequent attempts
+//! do not help, because an address keeps the same lottery number for a whole round. Addresses with
+//! fewer failed logins win first, so the account's owner at a new address comes before all
+//! attackers that have already tried.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -15,13 +16,16 @@ pub(super) const ROUND: Duration = Duration::from_secs(5 * 60);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Turns {
     round_ends: Instant,
-    /// The hash of the one caller that may try a login name which has had too many failed logins, in the current time slot (round).
+    /// The hash of the one caller that may try a login name which has had too many failed logins,
+    /// in the current time slot (round).
     turn: Option<u64>,
-    /// The leading entry in the lottery that decides which caller may try the throttled login name in the next round.
+    /// The leading entry in the lottery that decides which caller may try the throttled login name
+    /// in the next round.
     next: Option<Lot>,
 }
 
-/// A caller's entry in the lottery for the next login attempt under a throttled name. The lowest entry wins.
+/// A caller's entry in the lottery for the next login attempt under a throttled name. The lowest
+/// entry wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Lot {
     wrong: u32,
@@ -38,8 +42,9 @@ impl Turns {
         }
     }
 
-    /// Checks whether this caller is the one that may try to log in to a throttled account in the current time slot (round). The error is
-    /// the time left in the round. `wrong` is the number of the caller's failed logins.
+    /// Checks whether this caller is the one that may try to log in to a throttled account in the
+    /// current time slot (round). The error is the time left in the round. `wrong` is the number of
+    /// the caller's failed logins.
     pub(super) fn ask(
         &mut self,
         caller: u64,
@@ -59,7 +64,8 @@ impl Turns {
             } else {
                 now + ROUND
             };
-            // If no caller had to wait in the last round, the first one of this round has its turn at once.
+            // If no caller had to wait in the last round, the first one of this round has its turn
+            // at once.
             self.turn = Some(winner.map_or(caller, |lot| lot.caller));
         }
         if self.turn == Some(caller) {
@@ -74,7 +80,8 @@ impl Turns {
         Err(self.round_ends.saturating_duration_since(now))
     }
 
-    /// Takes away the caller's permission to try the throttled login name in the current time slot, because it has sent a wrong secret.
+    /// Takes away the caller's permission to try the throttled login name in the current time slot,
+    /// because it has sent a wrong secret.
     pub(super) fn end_turn(&mut self, caller: u64) {
         if self.turn == Some(caller) {
             self.turn = None;

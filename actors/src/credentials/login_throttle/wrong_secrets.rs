@@ -1,8 +1,9 @@
 //! Counts failed logins under hashed keys, in bounded memory.
 //!
-//! If the table is full, an entry with few failed logins is evicted, and the new entry inherits its count (Metwally, Agrawal and El Abbadi,
-//! "Efficient Computation of Frequent and Top-k Elements in Data Streams", 2005). An attacker that fills the table with made-up login names
-//! to evict its own entry therefore gains a single attempt, and not the full number allowed before throttling.
+//! If the table is full, an entry with few failed logins is evicted, and the new entry inherits its
+//! count (Metwally, Agrawal and El Abbadi, "Efficient Computation of Frequent and Top-k Elements in
+//! Data Streams", 2005). An attacker that fills the table with made-up login names to evict its own
+//! entry therefore gains a single attempt, and not the full number allowed before throttling.
 
 use super::{FORGOTTEN_AFTER, bounded_map::BoundedMap};
 use std::time::Instant;

@@ -1,12 +1,12 @@
-//! Chooses the claims that a session stores, and records which claim lookups they can answer. A claim that was left out of the session must
-//! not be mistaken for one that the user lacks.
+//! Chooses the claims that a session stores, and records which claim lookups they can answer. A
+//! claim that was left out of the session must not be mistaken for one that the user lacks.
 
 use config::ClaimUse;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// Claims that every session keeps: the caller's id and scopes, those by which the cache tells callers apart, and Entra ID's markers for
-/// omitted groups.
+/// Claims that every session keeps: the caller's id and scopes, those by which the cache tells
+/// callers apart, and Entra ID's markers for omitted groups.
 const ALWAYS: [&str; 7] = [
     "sub",
     "oid",
@@ -17,10 +17,12 @@ const ALWAYS: [&str; 7] = [
     "hasgroups",
 ];
 
-/// A list claim of up to this many bytes is stored whole, so that a route that checks for another of its values needs no session refresh.
+/// A list claim of up to this many bytes is stored whole, so that a route that checks for another
+/// of its values needs no session refresh.
 const WHOLE_MAX: usize = 256;
 
-/// The bytes that one entry of `known` takes in the session cookie. An entry is the hash of a claim lookup that the session can answer.
+/// The bytes that one entry of `known` takes in the session cookie. An entry is the hash of a claim
+/// lookup that the session can answer.
 const NOTE_SIZE: usize = 11;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -28,8 +30,8 @@ pub(super) struct KeptClaims {
     pub(super) claims: Map<String, Value>,
     /// Sorted hashes of the claim lookups that `claims` can answer.
     pub(super) known: Vec<u32>,
-    /// Which claims came only from the ID token, and which only from the issuer's user info. `None` if the issuer was not asked for user
-    /// info, and in cookies written by release 0.3.0.
+    /// Which claims came only from the ID token, and which only from the issuer's user info. `None`
+    /// if the issuer was not asked for user info, and in cookies written by release 0.3.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     origins: Option<ClaimOrigins>,
 }
@@ -41,7 +43,8 @@ pub struct ClaimOrigins {
     pub user_info: Vec<String>,
 }
 
-/// The claims that a refresh has returned from either the ID token or the user info, when the other gave none.
+/// The claims that a refresh has returned from either the ID token or the user info, when the other
+/// gave none.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum ClaimPart {
     IdToken(Map<String, Value>),
@@ -85,8 +88,9 @@ impl KeptClaims {
         }
     }
 
-    /// Returns the session's claims after a refresh that gave only the ID token or only the user info. Claims that only the other source
-    /// had are kept, and the flag says whether there were any.
+    /// Returns the session's claims after a refresh that gave only the ID token or only the user
+    /// info. Claims that only the other source had are kept, and the flag says whether there were
+    /// any.
     pub(super) fn renewed(&self, part: ClaimPart, wanted: &[ClaimUse<'_>]) -> (Self, bool) {
         let (fresh, of_other_source) = match part {
             ClaimPart::IdToken(claims) => (claims, self.origins.as_ref().map(|it| &it.user_info)),
@@ -118,8 +122,8 @@ impl KeptClaims {
         )
     }
 
-    /// Returns the entry of `known` (hashes of the claim lookups that the session can answer) that covers the lookup `it`, either for the
-    /// whole claim or for the value asked for.
+    /// Returns the entry of `known` (hashes of the claim lookups that the session can answer) that
+    /// covers the lookup `it`, either for the whole claim or for the value asked for.
     fn note_of(&self, it: ClaimUse<'_>) -> Option<u32> {
         let whole = ClaimUse::whole(it.name);
         [whole, it]
@@ -136,7 +140,8 @@ fn is_about(it: &ClaimUse<'_>, path: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-/// Removes from the claim at `path` the parts that no lookup in `wanted` reads. Returns whether any lookup reads the claim.
+/// Removes from the claim at `path` the parts that no lookup in `wanted` reads. Returns whether any
+/// lookup reads the claim.
 fn reduce(
     path: &str,
     value: &mut Value,

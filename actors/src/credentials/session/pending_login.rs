@@ -1,7 +1,8 @@
 //! The state of an OIDC login in progress, and the decision how to handle the issuer's callback.
 //!
-//! A browser has one small cookie for all its tabs, and all other data is encrypted into the `state` parameter, so that cookies do not pile
-//! up. Tabs that start a login at the same time, before that cookie exists, each get a cookie with a different name, so that they do not
+//! A browser has one small cookie for all its tabs, and all other data is encrypted into the
+//! `state` parameter, so that cookies do not pile up. Tabs that start a login at the same time,
+//! before that cookie exists, each get a cookie with a different name, so that they do not
 //! overwrite each other.
 
 use aws_lc_rs::{constant_time, digest};
@@ -12,18 +13,21 @@ use std::fmt;
 /// The longest a login may take, in seconds. A later callback starts the login again.
 pub const PENDING_MAX: u64 = 60 * 60;
 
-/// This many logins, each within `LOOP_PAUSE` of the one before, count as a redirect loop. Browsers give up after twenty redirects.
+/// This many logins, each within `LOOP_PAUSE` of the one before, count as a redirect loop. Browsers
+/// give up after twenty redirects.
 const LOOP_LOGINS: u32 = 3;
 const LOOP_PAUSE: u64 = 10;
 
-/// The longest path and query to return to after a login, in bytes. Issuers limit the length of `state`.
+/// The longest path and query to return to after a login, in bytes. Issuers limit the length of
+/// `state`.
 const RETURN_MAX: usize = 1_024;
 
 /// The content of the cookie that identifies a browser during logins.
 #[derive(Clone)]
 pub struct Browser {
     id: String,
-    /// The number of logins in quick succession, which reveals a redirect loop. `last` is when the latest one was completed.
+    /// The number of logins in quick succession, which reveals a redirect loop. `last` is when the
+    /// latest one was completed.
     logins: u32,
     last: u64,
 }
@@ -36,7 +40,8 @@ pub struct PendingLogin {
     pub verifier: String,
     browser: String,
     began: u64,
-    /// The id of the session that the browser had when this login began, and that was not sufficient for the request.
+    /// The id of the session that the browser had when this login began, and that was not
+    /// sufficient for the request.
     replaces: Option<u64>,
     pub is_second: bool,
     /// The name of the configuration document with the route that required the login.
@@ -46,8 +51,8 @@ pub struct PendingLogin {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CallbackStep {
-    /// Redirect back without redeeming the OIDC authorization code: another tab has signed in, or the callback is repeated. An issuer would
-    /// treat a reused code as stolen.
+    /// Redirect back without redeeming the OIDC authorization code: another tab has signed in, or
+    /// the callback is repeated. An issuer would treat a reused code as stolen.
     Return,
     Exchange,
     /// Start the login again, for the given reason. Only a first attempt is restarted.
@@ -78,7 +83,8 @@ impl Browser {
         })
     }
 
-    /// Returns a prefix of the browser's id, which distinguishes this login cookie from those of other tabs.
+    /// Returns a prefix of the browser's id, which distinguishes this login cookie from those of
+    /// other tabs.
     pub fn label(&self) -> &str {
         self.id.get(..6).unwrap_or(&self.id)
     }
@@ -117,7 +123,8 @@ impl fmt::Display for Browser {
 }
 
 impl PendingLogin {
-    /// Starts a login that returns to `to`. If `to` is too long, its query is dropped, and then its path.
+    /// Starts a login that returns to `to`. If `to` is too long, its query is dropped, and then its
+    /// path.
     pub fn new(
         to: &str,
         verifier: String,
@@ -155,7 +162,8 @@ impl PendingLogin {
         )
     }
 
-    /// Decides how to handle the issuer's callback. `session` is the id of the browser's current session, if it has not ended.
+    /// Decides how to handle the issuer's callback. `session` is the id of the browser's current
+    /// session, if it has not ended.
     pub fn at_callback(
         &self,
         browsers: &[Browser],

@@ -1,4 +1,5 @@
-//! Encrypts and authenticates the session and login data that a browser holds, so that only nodes of the cluster can read or create it.
+//! Encrypts and authenticates the session and login data that a browser holds, so that only nodes
+//! of the cluster can read or create it.
 
 use crate::credentials::api_keys::ApiKeyRegistry;
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -7,7 +8,8 @@ use cluster::keyring::KeyId;
 use config::LoginPolicy;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Encrypts and decrypts login data. Data sealed for one purpose, provider and host cannot be opened for another.
+/// Encrypts and decrypts login data. Data sealed for one purpose, provider and host cannot be
+/// opened for another.
 pub struct SessionSeal<'a> {
     keys: &'a ApiKeyRegistry,
     binding: String,
@@ -29,9 +31,10 @@ impl<'a> SessionSeal<'a> {
         }
     }
 
-    /// Encrypts session or login data with `number` in the nonce; `None` while the node has no pepper (cluster secret). The same content
-    /// and number give the same string, so that a cookie's parts fit together whichever response has set each. AES-GCM-SIV allows a nonce
-    /// to be reused.
+    /// Encrypts session or login data with `number` in the nonce; `None` while the node has no
+    /// pepper (cluster secret). The same content and number give the same string, so that a
+    /// cookie's parts fit together whichever response has set each. AES-GCM-SIV allows a nonce to
+    /// be reused.
     pub fn close(&self, number: u64, content: &impl Serialize) -> Option<String> {
         let pepper = self.keys.active_pepper()?;
         let head: [u8; NONCE_LEN] = [&pepper.to_bytes()[..], &number.to_be_bytes()]
@@ -49,7 +52,8 @@ impl<'a> SessionSeal<'a> {
         Some(BASE64URL.encode([&head[..], &sealed].concat()))
     }
 
-    /// Decrypts session or login data. Also returns whether it was encrypted with the active pepper (cluster secret) and not another one.
+    /// Decrypts session or login data. Also returns whether it was encrypted with the active pepper
+    /// (cluster secret) and not another one.
     pub fn open<T: DeserializeOwned>(&self, text: &[u8]) -> Option<(T, bool)> {
         let mut bytes = BASE64URL.decode(text).ok()?;
         let (head, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
@@ -64,7 +68,8 @@ impl<'a> SessionSeal<'a> {
         ))
     }
 
-    /// Whether `text` begins like session or login data that was encrypted with a cluster secret in `keys`, for any provider and host.
+    /// Whether `text` begins like session or login data that was encrypted with a cluster secret in
+    /// `keys`, for any provider and host.
     pub fn is_of(keys: &ApiKeyRegistry, text: &[u8]) -> bool {
         let head = text
             .get(..NONCE_LEN / 3 * 4)
@@ -73,8 +78,8 @@ impl<'a> SessionSeal<'a> {
             .is_some()
     }
 
-    /// Derives a login secret of 43 characters from the random bits in `chance` and a secret of the cluster, so that it cannot be predicted
-    /// outside the cluster even if `chance` is known.
+    /// Derives a login secret of 43 characters from the random bits in `chance` and a secret of the
+    /// cluster, so that it cannot be predicted outside the cluster even if `chance` is known.
     pub fn secret(&self, chance: [u64; 2]) -> Option<String> {
         let bits = self.keys.derive(
             self.keys.active_pepper()?,

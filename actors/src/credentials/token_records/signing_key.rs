@@ -23,17 +23,19 @@ use std::{
 const HOUR: Duration = Duration::from_secs(60 * 60);
 const DAY: Duration = HOUR.saturating_mul(24);
 
-/// A new JWT signing key is published for this long before it signs, so that services that have cached the old key set (JWKS) fetch the new
-/// one first.
+/// A new JWT signing key is published for this long before it signs, so that services that have
+/// cached the old key set (JWKS) fetch the new one first.
 const PUBLISHED_FOR: Duration = HOUR;
 
 /// The age at which a JWT signing key is rotated.
 const REPLACED_AFTER: Duration = DAY.saturating_mul(30);
 
-/// Once the signing key is this old, its rotation is overdue: any node creates the next key without waiting for another node to do so.
+/// Once the signing key is this old, its rotation is overdue: any node creates the next key without
+/// waiting for another node to do so.
 const OVERDUE_AFTER: Duration = DAY.saturating_mul(32);
 
-/// The age of a signing key up to which JWTs signed with it are accepted. The key's replicated record is removed later.
+/// The age of a signing key up to which JWTs signed with it are accepted. The key's replicated
+/// record is removed later.
 const VERIFIES_FOR: Duration = DAY.saturating_mul(45);
 
 /// An RSA key that signs issued tokens, as stored in its replicated record.
@@ -72,7 +74,8 @@ pub(crate) struct SigningKey {
 pub(crate) struct Signer(KeyPair);
 
 impl SigningKeyContent {
-    /// Generates an RSA signing key. `seal` encrypts the private key and returns the id of the pepper that it has used.
+    /// Generates an RSA signing key. `seal` encrypts the private key and returns the id of the
+    /// pepper that it has used.
     pub(crate) fn generate(
         seal: impl FnOnce(&[u8]) -> Option<(KeyId, Vec<u8>)>,
         wall: SystemTime,
@@ -156,8 +159,8 @@ impl Signer {
     }
 }
 
-/// Chooses the key that signs JWTs: the newest one that has been published for `PUBLISHED_FOR`, or else the oldest one, so that all nodes
-/// of a new cluster choose the same.
+/// Chooses the key that signs JWTs: the newest one that has been published for `PUBLISHED_FOR`, or
+/// else the oldest one, so that all nodes of a new cluster choose the same.
 pub(crate) fn choose_key(
     keys: &[Arc<SigningKey>],
     wall: SystemTime,

@@ -5,7 +5,8 @@ use crate::credentials::claims::Claims;
 use config::{EntraPolicy, TokenIssuer, TokenPolicy};
 use serde_json::Value;
 
-/// The `aud` values of tokens for Microsoft Graph. Only Graph can verify the signatures of such tokens.
+/// The `aud` values of tokens for Microsoft Graph. Only Graph can verify the signatures of such
+/// tokens.
 const GRAPH: [&str; 4] = [
     "00000003-0000-0000-c000-000000000000",
     "https://graph.microsoft.com",
@@ -13,7 +14,8 @@ const GRAPH: [&str; 4] = [
     "https://microsoftgraph.chinacloudapi.cn",
 ];
 
-/// The token is accepted from `not_before` until `expires`, in seconds since 1970 and without leeway.
+/// The token is accepted from `not_before` until `expires`, in seconds since 1970 and without
+/// leeway.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TokenLifetime {
     pub(super) not_before: u64,
@@ -47,7 +49,8 @@ impl TokenLifetime {
     }
 }
 
-/// Reads a date claim in whole seconds since 1970. The claim may have a fraction (RFC 7519, section 2).
+/// Reads a date claim in whole seconds since 1970. The claim may have a fraction (RFC 7519, section
+/// 2).
 fn seconds(claims: &Claims, name: &'static str) -> Result<Option<u64>, TokenRefusal> {
     match claims.get(name) {
         None => Ok(None),
@@ -62,7 +65,8 @@ fn seconds(claims: &Claims, name: &'static str) -> Result<Option<u64>, TokenRefu
     }
 }
 
-/// Checks the issuer and audience of a token that `key` has signed, and returns the token's lifetime.
+/// Checks the issuer and audience of a token that `key` has signed, and returns the token's
+/// lifetime.
 pub(super) fn check_claims(
     policy: &TokenPolicy,
     key: &VerifyingKey,
@@ -74,15 +78,16 @@ pub(super) fn check_claims(
     Ok(lifetime)
 }
 
-/// Returns the refusal for an unverified token that has the wrong issuer or audience. That explains more than a signature error, and no new
-/// key changes it.
+/// Returns the refusal for an unverified token that has the wrong issuer or audience. That explains
+/// more than a signature error, and no new key changes it.
 pub(super) fn meant_for_another(policy: &TokenPolicy, claims: &Claims) -> Option<TokenRefusal> {
     let is_for_graph = claims
         .get("aud")
         .and_then(Value::as_str)
         .is_some_and(|audience| GRAPH.contains(&audience.trim_end_matches('/')));
     match check_issuer(policy, None, claims) {
-        // Graph's tokens are always of version 1, whose issuer a provider of type `jwt` may not name.
+        // Graph's tokens are always of version 1, whose issuer a provider of type `jwt` may not
+        // name.
         _ if is_for_graph => Some(TokenRefusal::ForGraph),
         Err(refusal) => Some(refusal),
         Ok(()) => check_audience(policy, claims).err(),
@@ -107,7 +112,8 @@ pub(super) fn check_issuer(
     Ok(())
 }
 
-/// Checks the issuer and tenant of an Entra ID token. The application's settings select token version 1 or 2, so both are accepted.
+/// Checks the issuer and tenant of an Entra ID token. The application's settings select token
+/// version 1 or 2, so both are accepted.
 fn check_entra(
     policy: &EntraPolicy,
     key: Option<&VerifyingKey>,
@@ -156,7 +162,8 @@ pub(super) fn check_audience(policy: &TokenPolicy, claims: &Claims) -> Result<()
     }
 }
 
-/// Whether two audiences name the same Entra ID application. Version 1 tokens write `api://ID` or `ID`, version 2 always `ID`.
+/// Whether two audiences name the same Entra ID application. Version 1 tokens write `api://ID` or
+/// `ID`, version 2 always `ID`.
 fn is_same_application(one: &str, other: &str) -> bool {
     let id = |audience: &str| {
         audience
@@ -174,7 +181,8 @@ fn text<'c>(claims: &'c Claims, name: &'static str) -> Result<&'c str, TokenRefu
         .ok_or(TokenRefusal::Missing(name))
 }
 
-/// Shortens a value from a token to 200 characters, without control characters, for use in error messages.
+/// Shortens a value from a token to 200 characters, without control characters, for use in error
+/// messages.
 fn shown(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(200).collect()
 }

@@ -11,7 +11,8 @@ use config::{TokenPolicy, unix_seconds, unix_time};
 use serde_json::Value;
 use std::time::{Duration, SystemTime};
 
-/// The members in which issuers name the kind of a token: that of the RFC, of Ory Hydra and of Keycloak.
+/// The members in which issuers name the kind of a token: that of the RFC, of Ory Hydra and of
+/// Keycloak.
 const KIND_MEMBERS: [&str; 3] = ["token_type", "token_use", "typ"];
 
 /// Refuses what cannot be this issuer's token, so that the issuer does not see other credentials.
@@ -49,7 +50,8 @@ pub fn time_left(claims: &Claims, longest: Duration, wall: SystemTime) -> Durati
         .min(longest)
 }
 
-/// Builds the caller's identity from the members of an answer that says `active`. All other members are optional.
+/// Builds the caller's identity from the members of an answer that says `active`. All other members
+/// are optional.
 pub fn identify(
     policy: &TokenPolicy,
     claims: Claims,
@@ -64,7 +66,8 @@ pub fn identify(
     Ok(identity_of(claims, &policy.claims, None))
 }
 
-/// Refresh tokens and ID tokens are active, too. Where the issuer names no kind, only `aud` tells an access token from them.
+/// Refresh tokens and ID tokens are active, too. Where the issuer names no kind, only `aud` tells
+/// an access token from them.
 fn check_kind(policy: &TokenPolicy, claims: &Claims) -> Result<(), TokenRefusal> {
     let kinds: Vec<_> = KIND_MEMBERS
         .iter()

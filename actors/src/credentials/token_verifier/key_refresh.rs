@@ -1,7 +1,8 @@
 //! Decides when an issuer's keys are fetched.
 //!
-//! An issuer's keys (JWKS) are refreshed before they expire, and kept for a day if the issuer cannot be reached. A token with an unknown
-//! key id triggers an immediate fetch, at most once a second. A key id that a fetch did not find triggers no further fetch for a while.
+//! An issuer's keys (JWKS) are refreshed before they expire, and kept for a day if the issuer
+//! cannot be reached. A token with an unknown key id triggers an immediate fetch, at most once a
+//! second. A key id that a fetch did not find triggers no further fetch for a while.
 
 use cluster::backoff::doubled;
 use std::{
@@ -12,10 +13,12 @@ use std::{
 /// The shortest time between two fetches of one issuer's keys.
 pub const FETCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After a fetched key set (JWKS) has lacked a key id, tokens with that id trigger no further fetch for this long.
+/// After a fetched key set (JWKS) has lacked a key id, tokens with that id trigger no further fetch
+/// for this long.
 const NOT_FOUND: Duration = Duration::from_secs(30);
 
-/// The most key ids that are remembered as missing from an issuer's JWKS. With more, the oldest is forgotten.
+/// The most key ids that are remembered as missing from an issuer's JWKS. With more, the oldest is
+/// forgotten.
 const NOT_FOUND_MAX: usize = 1_000;
 
 /// The shortest cache lifetime of a fetched JWKS, whatever the issuer says.
@@ -25,7 +28,8 @@ const LIFETIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The lifetime of a key set whose issuer gives none.
 pub const LIFETIME_DEFAULT: Duration = Duration::from_secs(60 * 60);
 
-/// How long an issuer's cached keys may still verify JWTs after the last successful fetch of its key set.
+/// How long an issuer's cached keys may still verify JWTs after the last successful fetch of its
+/// key set.
 pub const STALE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The shortest wait before a failed JWKS fetch is retried.
@@ -39,7 +43,8 @@ pub struct KeyRefresh {
     attempted: Option<Instant>,
     /// When the keys were last fetched successfully.
     fetched: Option<Instant>,
-    /// When to fetch the issuer's JWKS next, unless a JWT with an unknown key id triggers an earlier fetch.
+    /// When to fetch the issuer's JWKS next, unless a JWT with an unknown key id triggers an
+    /// earlier fetch.
     next: Instant,
     /// Failures since the last success.
     failures: u32,
@@ -53,7 +58,8 @@ pub struct KeyRefresh {
 pub enum UnknownKey {
     /// The token waits for the next fetch of the issuer's keys.
     Wait,
-    /// A recent fetch of the issuer's key set did not contain the token's key id, so the token does not wait for another fetch.
+    /// A recent fetch of the issuer's key set did not contain the token's key id, so the token does
+    /// not wait for another fetch.
     NotFound,
 }
 
@@ -69,13 +75,14 @@ impl KeyRefresh {
         }
     }
 
-    /// Notes that the issuer's keys were restored from an earlier run, which fetched them at `fetched`. They are still fetched again at
-    /// once.
+    /// Notes that the issuer's keys were restored from an earlier run, which fetched them at
+    /// `fetched`. They are still fetched again at once.
     pub fn restored(&mut self, fetched: Instant) {
         self.fetched = Some(fetched);
     }
 
-    /// Decides whether a token whose key id is not in the key set waits for a fetch, and requests the fetch if so.
+    /// Decides whether a token whose key id is not in the key set waits for a fetch, and requests
+    /// the fetch if so.
     pub fn unknown_key(&mut self, id: &str, now: Instant) -> UnknownKey {
         if self
             .not_found
@@ -103,8 +110,8 @@ impl KeyRefresh {
         self.is_wanted = false;
     }
 
-    /// Records a successful fetch of the issuer's keys, which are valid for `lifetime`. `missing` are key ids that tokens waited for and
-    /// that the issuer did not send.
+    /// Records a successful fetch of the issuer's keys, which are valid for `lifetime`. `missing`
+    /// are key ids that tokens waited for and that the issuer did not send.
     pub fn succeeded(
         &mut self,
         lifetime: Option<Duration>,
@@ -133,7 +140,8 @@ impl KeyRefresh {
         }
     }
 
-    /// Cancels the request for another key fetch, because a fetch that was already running has brought the keys that tokens waited for.
+    /// Cancels the request for another key fetch, because a fetch that was already running has
+    /// brought the keys that tokens waited for.
     pub fn wanted_keys_arrived(&mut self) {
         self.is_wanted = false;
     }

@@ -1,4 +1,5 @@
-//! Remembers verified tokens, so that a caller's signature is verified once and not for every request.
+//! Remembers verified tokens, so that a caller's signature is verified once and not for every
+//! request.
 
 use super::claim_checks::TokenLifetime;
 use crate::credentials::{identity::Identity, shards::Shards};
@@ -14,10 +15,12 @@ const SHARDS: usize = 1 << 12;
 /// The most tokens in one shard of the cache of verified tokens. A further one replaces the oldest.
 const SHARD_MAX: usize = 8;
 
-/// The longest JWT, in bytes, that the cache of verified tokens stores whole. A longer one is stored as its hash, to bound the memory.
+/// The longest JWT, in bytes, that the cache of verified tokens stores whole. A longer one is
+/// stored as its hash, to bound the memory.
 const TEXT_MAX: usize = 4 << 10;
 
-/// The memory limit of the cache of verified tokens, in estimated bytes. Beyond it, shards are emptied in turn.
+/// The memory limit of the cache of verified tokens, in estimated bytes. Beyond it, shards are
+/// emptied in turn.
 const WEIGHT_MAX: usize = 64 << 20;
 
 /// The estimated memory of a token's parsed claims, as a multiple of the token's length.
@@ -85,7 +88,8 @@ impl VerifiedTokens {
             .map(|(_, verified)| verified.clone())
     }
 
-    /// Caches a verified token, evicting others if a limit is reached. `now` is in seconds since 1970.
+    /// Caches a verified token, evicting others if a limit is reached. `now` is in seconds
+    /// since 1970.
     pub(super) fn insert(
         &self,
         token: &[u8],
@@ -135,8 +139,8 @@ fn weight(tokens: &Shard) -> usize {
     tokens.iter().map(|(_, verified)| verified.weight).sum()
 }
 
-/// Returns a token's shard and tag, from the end of its signature. Signatures differ between tokens, and callers cannot choose them: only
-/// verified tokens are remembered.
+/// Returns a token's shard and tag, from the end of its signature. Signatures differ between
+/// tokens, and callers cannot choose them: only verified tokens are remembered.
 fn shard_and_tag(token: &[u8]) -> (usize, u32) {
     let end = token.last_chunk::<16>().map_or(0, |end| {
         let number = u128::from_le_bytes(*end);

@@ -11,16 +11,18 @@ const TIME: u64 = 1_614_265_330;
 const ID: &str = "msg_p5jXN8AQM9LWM0D4loKWxJek";
 const BY_STANDARD: &str = "g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
 
-/// The signature that Stripe's Python library computes for the secret, time and body of the Standard Webhooks example.
+/// The signature that Stripe's Python library computes for the secret, time and body of the
+/// Standard Webhooks example.
 const BY_STRIPE: &str = "2e37df5d4a028c51a7f3133d64ae1e300d2c2c900f1b1d49d4369ad2530f8964";
 
-/// The signature that Slack's Python library computes for the secret, time and body of the Standard Webhooks example.
+/// The signature that Slack's Python library computes for the secret, time and body of the Standard
+/// Webhooks example.
 const BY_SLACK: &str = "v0=96edad161050f28f0a39cbd346f82bb60109749ea109ecb1c21c73f68ca8ebbe";
 
 const BY_SHOPIFY: &str = "XuDo49Vkz5y+6oB+l87MbMzwsOIKooBzzCZ6KIGoOfw=";
 
-/// Verifies a webhook with the headers in `lines` against two secrets, of which the second is correct. Also checks that the webhook is
-/// refused if a byte is appended to its body.
+/// Verifies a webhook with the headers in `lines` against two secrets, of which the second is
+/// correct. Also checks that the webhook is refused if a byte is appended to its body.
 #[track_caller]
 fn check(sender: WebhookSender, lines: &str, now: u64, expected: &str) {
     let (secret, body) = match sender {

@@ -183,7 +183,8 @@ impl Scene {
         (0..nodes).map(one).collect()
     }
 
-    /// Runs for `millis` in steps of ten milliseconds. Drops each message for whose sequence number `is_lost` returns true.
+    /// Runs for `millis` in steps of ten milliseconds. Drops each message for whose sequence number
+    /// `is_lost` returns true.
     fn run_for(&mut self, millis: u64, is_lost: impl Fn(usize) -> bool) {
         for _ in 0..millis / 10 {
             self.now += Duration::from_millis(10);
@@ -413,7 +414,8 @@ fn a_clock_set_back_by_less_than_an_hour_reopens_no_window() {
     );
 }
 
-/// Nodes are restarted one after the other, with their saved counts or without, while no requests come.
+/// Nodes are restarted one after the other, with their saved counts or without, while no requests
+/// come.
 #[test]
 fn rolling_restarts_change_no_count() {
     for (regions, saved) in [
@@ -453,7 +455,8 @@ fn rolling_restarts_change_no_count() {
             scene.run_for(300, nothing);
         }
         scene.run_for(25_000, nothing);
-        // The first request of a node that has lost its counts may be taken for one that others already know.
+        // The first request of a node that has lost its counts may be taken for one that others
+        // already know.
         let most = if saved { 956 } else { 960 };
         let left_on_each_node = scene.left_on_each_node();
         assert!(
@@ -680,7 +683,8 @@ fn a_restarted_node_continues_from_its_saved_counts_or_from_those_of_others() {
     }
 }
 
-/// Of eight nodes, only two store the quota key's usage by member. The others save only the total that they have received.
+/// Of eight nodes, only two store the quota key's usage by member. The others save only the total
+/// that they have received.
 #[test]
 fn a_node_that_has_drained_counts_on_with_the_usage_of_members_that_are_down() {
     let mut scene = Scene::within(&["eu"], 3, 100);
@@ -746,8 +750,8 @@ fn rows_saved_by_version_0_1_0_can_be_restored() {
     let node = &scene.nodes[1];
     let limit_key = node.limiter.limit_key(&node.policy, scene.key);
     let row = |member: u64, used: u64| {
-        // The key, its check, its limit, and zero; then the start of the window that began in 1970, the member, and
-        // what it has used.
+        // The key, its check, its limit, and zero; then the start of the window that began in 1970,
+        // the member, and what it has used.
         let numbers = [
             &limit_key.key.to_le_bytes()[..],
             &limit_key.check.to_le_bytes(),
@@ -762,7 +766,8 @@ fn rows_saved_by_version_0_1_0_can_be_restored() {
         ]
         .concat()
     };
-    // The node's own usage is saved under the member 0, and also under the node's own id as it was reported to others.
+    // The node's own usage is saved under the member 0, and also under the node's own id as it was
+    // reported to others.
     let [n0, n1] = [0, 1].map(|at| cluster::limits::placement::member_id(&name(at)));
     let saved = [row(0, 13), row(n0, 40), row(n1, 11)].concat();
     let rows = cluster::limits::QuotaRow::read_all(&saved).expect("three rows");

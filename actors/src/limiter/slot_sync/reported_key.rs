@@ -1,5 +1,5 @@
-//! Decides what this node reports about one concurrency limit key and when, and how long it keeps to the share that the node owning the key
-//! last granted.
+//! Decides what this node reports about one concurrency limit key and when, and how long it keeps
+//! to the share that the node owning the key last granted.
 
 use crate::limiter::slots::{SlotCounter, SlotSample};
 use cluster::limits::slot_account::{REPEAT_INTERVAL, SlotGrant, SlotReport, UNRESTRICTED};
@@ -8,11 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a granted share of a concurrency limit stays valid without renewal: long enough for another member to take over if the node
-/// that owns the key dies.
+/// How long a granted share of a concurrency limit stays valid without renewal: long enough for
+/// another member to take over if the node that owns the key dies.
 const GRANT_KEPT_FOR: Duration = Duration::from_secs(6);
 
-/// The length of a counting window. Recent demand is measured over the current window and the one before it.
+/// The length of a counting window. Recent demand is measured over the current window and the one
+/// before it.
 const WINDOW: Duration = Duration::from_millis(200);
 
 pub(super) struct ReportedKey {
@@ -23,8 +24,8 @@ pub(super) struct ReportedKey {
     sample: SlotSample,
     windows: [WindowCounts; 2],
     window_ends: Instant,
-    /// The last report to the node that owns the concurrency limit key, without its request counts. `reported_at` is when it was sent, or
-    /// `None` if the current owner has not been sent one.
+    /// The last report to the node that owns the concurrency limit key, without its request counts.
+    /// `reported_at` is when it was sent, or `None` if the current owner has not been sent one.
     reported: SlotReport,
     reported_at: Option<Instant>,
 }
@@ -60,8 +61,8 @@ impl ReportedKey {
         self.owner
     }
 
-    /// Sets the node that owns (coordinates) this concurrency limit key. This node's share of the limit stays in force, and is reported to
-    /// the new owner.
+    /// Sets the node that owns (coordinates) this concurrency limit key. This node's share of the
+    /// limit stays in force, and is reported to the new owner.
     pub(super) fn set_owner(&mut self, owner: u64) {
         if std::mem::replace(&mut self.owner, owner) != owner {
             (self.grant.number, self.reported_at) = (0, None);
@@ -73,8 +74,8 @@ impl ReportedKey {
         self.counter.set_share(grant.share);
     }
 
-    /// Samples a concurrency limit key's counter. Returns a usage report for the node that owns the key if something has changed, or if the
-    /// last report has to be repeated.
+    /// Samples a concurrency limit key's counter. Returns a usage report for the node that owns the
+    /// key if something has changed, or if the last report has to be repeated.
     pub(super) fn report(&mut self, now: Instant) -> Option<SlotReport> {
         if now >= self.granted_at + GRANT_KEPT_FOR {
             self.apply(SlotGrant::default(), now);
@@ -127,8 +128,8 @@ impl ReportedKey {
         )
     }
 
-    /// Whether the usage report for this concurrency limit key will change without new requests, because its recent demand has yet to
-    /// expire.
+    /// Whether the usage report for this concurrency limit key will change without new requests,
+    /// because its recent demand has yet to expire.
     pub(super) fn is_changing(&self) -> bool {
         self.windows
             .iter()
@@ -140,8 +141,8 @@ impl ReportedKey {
     }
 }
 
-/// Lifts this node's granted share of the concurrency limit from the key's counter, because a key that is no longer reported to its owning
-/// node gets no further grants.
+/// Lifts this node's granted share of the concurrency limit from the key's counter, because a key
+/// that is no longer reported to its owning node gets no further grants.
 impl Drop for ReportedKey {
     fn drop(&mut self) {
         self.counter.set_share(UNRESTRICTED);

@@ -1,4 +1,5 @@
-//! Tests cluster-wide concurrency limits on a simulated network with a fixed delay, in steps of two milliseconds.
+//! Tests cluster-wide concurrency limits on a simulated network with a fixed delay, in steps of two
+//! milliseconds.
 #![expect(clippy::disallowed_methods, reason = "an instant to count from")]
 
 use super::*;
@@ -32,7 +33,8 @@ struct TestCluster {
     loss: u64,
     chance: u64,
     frames: VecDeque<TestFrame>,
-    /// For each caller: when it sends its next request, and the concurrency slot that it holds until then.
+    /// For each caller: when it sends its next request, and the concurrency slot that it holds
+    /// until then.
     callers: Vec<(u64, Option<Slot>)>,
 }
 
@@ -177,8 +179,8 @@ impl TestCluster {
         }
     }
 
-    /// Each caller sends one request after the other to a random one of `nodes`. Requests last `lasts_ms` on average, and a refused caller
-    /// pauses for a fifth of that.
+    /// Each caller sends one request after the other to a random one of `nodes`. Requests last
+    /// `lasts_ms` on average, and a refused caller pauses for a fifth of that.
     fn call(
         &mut self,
         callers: usize,

@@ -1,13 +1,14 @@
-//! Maps rate limit keys to their token buckets (cells) for one shard: a hash table with open addressing over words of eight bytes, which
-//! hold two or three slots each.
+//! Maps rate limit keys to their token buckets (cells) for one shard: a hash table with open
+//! addressing over words of eight bytes, which hold two or three slots each.
 //!
-//! A slot holds a cell's id and, in the remaining bits, a tag of the key, so that a lookup rarely reads a cell of
-//! another key. Slots are packed because a million keys do not fit into the processor's caches: the smaller the index,
-//! the more often only the cell itself misses them.
+//! A slot holds a cell's id and, in the remaining bits, a tag of the key, so that a lookup rarely
+//! reads a cell of another key. Slots are packed because a million keys do not fit into the
+//! processor's caches: the smaller the index, the more often only the cell itself misses them.
 //!
-//! When seven eighths of the slots are used, a new table (a level) of twice the size is filled and becomes the current one. The last level
-//! is just large enough for every cell that the shard may have. Superseded levels are kept. Together they are no larger than the current
-//! one, and a lookup that still reads one finds nothing at worst, and then takes the shard's lock.
+//! When seven eighths of the slots are used, a new table (a level) of twice the size is filled and
+//! becomes the current one. The last level is just large enough for every cell that the shard may
+//! have. Superseded levels are kept. Together they are no larger than the current one, and a lookup
+//! that still reads one finds nothing at worst, and then takes the shard's lock.
 
 use std::{
     array,
@@ -20,11 +21,12 @@ use std::{
     },
 };
 
-/// The fewest 64-bit words in one of the hash index's successive tables (levels), unless the largest has fewer.
+/// The fewest 64-bit words in one of the hash index's successive tables (levels), unless the
+/// largest has fewer.
 const WORDS_MIN: usize = 8;
 const LEVELS: usize = 21;
-/// The fewest bits of a key's hash (its tag) in a slot of the hash index. If three slots per 64-bit word would leave fewer, a word holds
-/// two.
+/// The fewest bits of a key's hash (its tag) in a slot of the hash index. If three slots per 64-bit
+/// word would leave fewer, a word holds two.
 const TAG_BITS_MIN: u32 = 7;
 
 pub(super) struct CellIndex {
@@ -33,7 +35,8 @@ pub(super) struct CellIndex {
     levels: [OnceLock<Box<[AtomicU64]>>; LEVELS],
     /// The number of the last level, which is the largest table that the hash index grows to.
     last: u32,
-    /// The number of 64-bit words in the largest table that the hash index grows to. Each earlier table has half as many as the next.
+    /// The number of 64-bit words in the largest table that the hash index grows to. Each earlier
+    /// table has half as many as the next.
     words_max: usize,
 }
 
@@ -69,7 +72,8 @@ impl SlotLayout {
         (slot & ((1 << self.id_bits) - 1)) as u32 - 1
     }
 
-    /// Returns a key's tag: the lowest bits of its hash, because the uppermost ones select the shard and the word.
+    /// Returns a key's tag: the lowest bits of its hash, because the uppermost ones select the
+    /// shard and the word.
     fn tag(self, hash: u64) -> u64 {
         hash & ((1 << (self.slot_bits - self.id_bits)) - 1)
     }
@@ -83,7 +87,8 @@ impl SlotLayout {
         word & !mask | slot << (at * self.slot_bits)
     }
 
-    /// Removes slot `at` from a 64-bit word of the hash index and closes the gap, so that the empty slots of a word are always its last.
+    /// Removes slot `at` from a 64-bit word of the hash index and closes the gap, so that the empty
+    /// slots of a word are always its last.
     fn without(self, word: u64, at: u32) -> u64 {
         let below = (1 << (at * self.slot_bits)) - 1;
         word & below | word >> self.slot_bits & !below
@@ -110,7 +115,8 @@ impl CellIndex {
         index
     }
 
-    /// Calls `visit` with the id of each token bucket whose index entry matches the low bits (tag) of `hash`, until it returns a value.
+    /// Calls `visit` with the id of each token bucket whose index entry matches the low bits (tag)
+    /// of `hash`, until it returns a value.
     #[inline]
     pub(super) fn find<T>(&self, hash: u64, visit: impl FnMut(u32) -> Option<T>) -> Option<T> {
         match self.layout.slots {
@@ -150,8 +156,8 @@ impl CellIndex {
         None
     }
 
-    /// Adds the token bucket `id` to the hash index. `keys` is the number of keys, and `all` lists all assigned buckets in case the index
-    /// has to grow. Both include the new one.
+    /// Adds the token bucket `id` to the hash index. `keys` is the number of keys, and `all` lists
+    /// all assigned buckets in case the index has to grow. Both include the new one.
     pub(super) fn insert<I: Iterator<Item = (u64, u32)>>(
         &self,
         hash: u64,
@@ -175,8 +181,8 @@ impl CellIndex {
         self.current.store(level + 1, Release);
     }
 
-    /// Removes the token bucket `id` from the hash index, and shifts the entries that it had displaced back towards the start of their
-    /// probe sequences.
+    /// Removes the token bucket `id` from the hash index, and shifts the entries that it had
+    /// displaced back towards the start of their probe sequences.
     pub(super) fn remove(&self, hash: u64, id: u32, hash_of: impl Fn(u32) -> u64) {
         let words = self.words();
         let slot = self.layout.slot(hash, id);
@@ -199,8 +205,9 @@ impl CellIndex {
         }
     }
 
-    /// Finds the next index entry after the word `hole` that can move back into it, because its probe sequence starts at `hole` or before.
-    /// A word with an empty slot has displaced nothing, so the search ends at the first one.
+    /// Finds the next index entry after the word `hole` that can move back into it, because its
+    /// probe sequence starts at `hole` or before. A word with an empty slot has displaced nothing,
+    /// so the search ends at the first one.
     fn find_displaced(
         &self,
         words: &[AtomicU64],
@@ -266,13 +273,14 @@ impl CellIndex {
     }
 }
 
-/// Returns the position of the 64-bit word of the hash index at which probing for `hash` begins. The uppermost bits of the hash are
-/// skipped, because they are the same for all keys of a shard.
+/// Returns the position of the 64-bit word of the hash index at which probing for `hash` begins.
+/// The uppermost bits of the hash are skipped, because they are the same for all keys of a shard.
 fn home(words: usize, hash: u64) -> usize {
     ((hash << super::SHARD_BITS >> 32) as usize * words) >> 32
 }
 
-/// Returns the linear probing order for `hash`: the positions of all words of the hash index, from the one that the hash maps to.
+/// Returns the linear probing order for `hash`: the positions of all words of the hash index, from
+/// the one that the hash maps to.
 fn probe_sequence(words: usize, hash: u64) -> impl Iterator<Item = usize> {
     let home = home(words, hash);
     (home..words).chain(0..home)
@@ -284,8 +292,8 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// Returns a hash that maps to one of a few positions near both ends of the index, so that long probe sequences form, wrap around and
-    /// are interrupted.
+    /// Returns a hash that maps to one of a few positions near both ends of the index, so that long
+    /// probe sequences form, wrap around and are interrupted.
     fn hash(value: u64) -> u64 {
         let home = [
             0,

@@ -1,8 +1,9 @@
 //! The token buckets (cells) of one shard, in segments that are allocated on demand and never move.
 //!
-//! The first sixteen segments hold sixteen cells each. From there on, every eight segments double the number of cells.
-//! So at most an eighth of the cells is allocated in advance, and a thousand times as many cells need only ten times as
-//! many segments.
+//! The first sixteen segments hold sixteen cells each. From there on, every eight segments double
+//! the number of cells.
+//! So at most an eighth of the cells is allocated in advance, and a thousand times as many cells
+//! need only ten times as many segments.
 
 use crate::limiter::cell::BucketCell;
 use std::sync::OnceLock;
@@ -16,7 +17,8 @@ pub(super) struct Slab {
     segments: Box<[OnceLock<Box<[BucketCell]>>]>,
 }
 
-/// Returns the slab segment that holds the token bucket `id`, the bucket's position there, and the segment's length.
+/// Returns the slab segment that holds the token bucket `id`, the bucket's position there, and the
+/// segment's length.
 fn locate(id: u32) -> (usize, usize, usize) {
     let first = 1 << (FIRST_BITS + STEPS_BITS);
     let bits = if id < first {

@@ -135,7 +135,8 @@ fn a_request_with_an_older_time_finds_the_debt_of_a_reclaimed_cell() {
     // At 300 ms the bucket is full again, and its cell goes to another key.
     fill(&fixture, &filler, 0..10_000, 300);
     assert_eq!(fixture.limiter.usage(&policy, key(&policy, "one")), None);
-    // A request with a time 50 ms earlier is refused three tokens, because the third was not there yet.
+    // A request with a time 50 ms earlier is refused three tokens, because the third was not there
+    // yet.
     assert!(
         !fixture
             .limiter
@@ -163,7 +164,8 @@ fn a_sweep_frees_only_idle_cells() {
     let sweep = |at| {
         let mut freed = 0;
         for shard in 0..SHARDS {
-            // Inserts have moved the hand, so the first pass starts there and only the second covers the whole shard.
+            // Inserts have moved the hand, so the first pass starts there and only the second
+            // covers the whole shard.
             for _ in 0..2 {
                 loop {
                     let step = fixture.limiter.sweep(shard, fixture.at(at));
@@ -197,8 +199,8 @@ fn a_sweep_frees_only_idle_cells() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// However many keys are invented, and however old the times of requests are, no key is granted more than rate and
-    /// burst in any span of time.
+    /// However many keys are invented, and however old the times of requests are, no key is granted
+    /// more than rate and burst in any span of time.
     #[test]
     fn invented_keys_never_refill_the_bucket_of_another_key(
         steps in prop::collection::vec(

@@ -32,7 +32,8 @@ impl Scene {
         scene
     }
 
-    /// Sets up the test with a rate limit that four nodes share, and a key that has had no requests.
+    /// Sets up the test with a rate limit that four nodes share, and a key that has had no
+    /// requests.
     fn calm() -> Self {
         let now = Instant::now();
         let limiter = Limiter::new(LimiterOptions {

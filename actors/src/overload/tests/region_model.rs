@@ -1,4 +1,5 @@
-//! Simulates the nodes of a region in front of a service with a fixed number of worker slots and a queue, in steps of a millisecond.
+//! Simulates the nodes of a region in front of a service with a fixed number of worker slots and a
+//! queue, in steps of a millisecond.
 
 use crate::overload::*;
 use cluster::{load::LoadMessage, stable_hash};
@@ -52,13 +53,15 @@ pub(super) struct Request {
     pub(super) route: usize,
     /// The time that the service needs to process the request, in seconds.
     pub(super) work: f64,
-    /// Whether the request occupies one of the service's worker slots. A long poll and a fast error do not.
+    /// Whether the request occupies one of the service's worker slots. A long poll and a fast error
+    /// do not.
     pub(super) is_queued: bool,
     pub(super) is_error: bool,
 }
 
 impl Request {
-    /// Creates a request from one of a thousand callers. One request in ten has critical importance.
+    /// Creates a request from one of a thousand callers. One request in ten has critical
+    /// importance.
     pub(super) fn usual(work: f64, random: &mut Random) -> Self {
         let importance = if random.below(10) == 0 {
             Importance::Critical
@@ -94,14 +97,17 @@ pub(super) struct Model {
     /// The requests per second, as a function of time.
     pub(super) rate: fn(f64) -> f64,
     pub(super) request: fn(f64, &mut Random) -> Request,
-    /// As a function of time: how many deliveries a message queue at the first node may have in flight, and the seconds of work for each.
+    /// As a function of time: how many deliveries a message queue at the first node may have in
+    /// flight, and the seconds of work for each.
     pub(super) backlog: fn(f64) -> (usize, f64),
-    /// Returns the side of a network partition that a node is on at a given time; `None` while the node is down.
+    /// Returns the side of a network partition that a node is on at a given time; `None` while the
+    /// node is down.
     pub(super) side: fn(usize, f64) -> Option<usize>,
 }
 
 impl Default for Model {
-    /// A service with a capacity of 400 requests a second. It gets 200 a second, and 1,200 from second 12 to 24.
+    /// A service with a capacity of 400 requests a second. It gets 200 a second, and 1,200 from
+    /// second 12 to 24.
     fn default() -> Self {
         Self {
             seed: 1,

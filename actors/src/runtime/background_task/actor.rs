@@ -1,4 +1,5 @@
-//! The actor of a [`BackgroundTask`]. It starts the task when it starts, and fails when the task ends.
+//! The actor of a [`BackgroundTask`]. It starts the task when it starts, and fails when the task
+//! ends.
 
 use super::BackgroundTask;
 use crate::runtime::{
@@ -9,7 +10,8 @@ use crate::runtime::{
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Instant};
 
-/// Creates the actor of a background task, to be added to the supervisor `above`. Operators can filter actors by `kind`.
+/// Creates the actor of a background task, to be added to the supervisor `above`. Operators can
+/// filter actors by `kind`.
 pub fn child(
     above: &SupervisorHandle,
     name: &str,

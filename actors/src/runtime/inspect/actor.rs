@@ -6,8 +6,8 @@ use std::{future::poll_fn, task::Poll, time::Duration};
 /// How long an actor may take to respond before its last response is used.
 pub const INSPECTION_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The internal state of an actor, if it responds within [`INSPECTION_TIMEOUT`]. Many actors can be asked at the same
-/// time.
+/// The internal state of an actor, if it responds within [`INSPECTION_TIMEOUT`]. Many actors can be
+/// asked at the same time.
 pub async fn inspect_actor(slot: &ActorSlot) -> ActorInspection {
     if !slot.record().is_waking && !slot.is_occupied() {
         return ActorInspection::Stale(slot.last_response());

@@ -1,7 +1,7 @@
 //! Drills: an operator makes an actor panic or stall in order to test what happens.
 //!
-//! A killed actor ends in the same way as after a bug, and a stalled actor really leaves its mailbox unread. A drill applies to one run of
-//! the actor and does not survive a restart.
+//! A killed actor ends in the same way as after a bug, and a stalled actor really leaves its
+//! mailbox unread. A drill applies to one run of the actor and does not survive a restart.
 
 use cluster::lock;
 use std::{
@@ -69,7 +69,8 @@ impl DrillState {
         self.locked().kill
     }
 
-    /// Returns the stall that an operator has injected into the actor, if it is still in effect. An injected kill ends it.
+    /// Returns the stall that an operator has injected into the actor, if it is still in effect. An
+    /// injected kill ends it.
     pub(super) fn current_stall(&self, now: Instant) -> Option<ActiveStall> {
         let mut ordered = self.locked();
         let is_over = |until: Option<Instant>| until.is_some_and(|until| until <= now);
@@ -82,7 +83,8 @@ impl DrillState {
         })
     }
 
-    /// Whether an operator has ordered another drill (an injected fault) since `stall` began. If not, `waker` is woken by the next one.
+    /// Whether an operator has ordered another drill (an injected fault) since `stall` began. If
+    /// not, `waker` is woken by the next one.
     pub(super) fn has_changed(&self, stall: ActiveStall, waker: &Waker) -> bool {
         let mut ordered = self.locked();
         let changed = ordered.orders != stall.order;

@@ -1,7 +1,7 @@
 //! The history of an actor: when each of its runs (incarnations) began, and when and why it ended.
 //!
-//! A history belongs to the actor's slot in the tree, so it is kept across restarts. It is bounded: the oldest
-//! incarnations are dropped first.
+//! A history belongs to the actor's slot in the tree, so it is kept across restarts. It is bounded:
+//! the oldest incarnations are dropped first.
 
 use std::{collections::VecDeque, fmt, time::Instant};
 use strum::IntoStaticStr;
@@ -109,7 +109,8 @@ impl ActorHistory {
         });
     }
 
-    /// Records how an incarnation ended. Only the first reason counts, because it is recorded closest to the cause.
+    /// Records how an incarnation ended. Only the first reason counts, because it is recorded
+    /// closest to the cause.
     pub(crate) fn end(&mut self, incarnation: u64, exit: ExitReason, now: Instant) -> bool {
         match self.incarnations.back_mut() {
             Some(last_incarnation)

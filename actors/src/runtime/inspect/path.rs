@@ -1,10 +1,12 @@
 //! The id of an actor: its path in the tree, such as `root/services/shop/pool:10.0.0.1:80`.
 //!
-//! A path is built from the actor's purpose. It is the same after a restart, on every node and in every run of a simulation.
+//! A path is built from the actor's purpose. It is the same after a restart, on every node and in
+//! every run of a simulation.
 
 use std::{cmp::Ordering, fmt, sync::Arc};
 
-/// An actor's path in the tree. Paths sort by segments, so that everything below an actor directly follows it.
+/// An actor's path in the tree. Paths sort by segments, so that everything below an actor directly
+/// follows it.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct ActorPath(Arc<str>);
 
@@ -13,8 +15,9 @@ impl ActorPath {
         Self("root".into())
     }
 
-    /// The path of a child. `/`, `%`, white space and control characters in the segment are written as `%` and their
-    /// bytes in hexadecimal, and an empty segment as `%`. So two different segments never lead to the same path.
+    /// The path of a child. `/`, `%`, white space and control characters in the segment are written
+    /// as `%` and their bytes in hexadecimal, and an empty segment as `%`. So two different
+    /// segments never lead to the same path.
     #[must_use]
     pub fn child(&self, segment: &str) -> Self {
         let mut path = format!("{}/", self.0);

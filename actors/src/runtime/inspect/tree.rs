@@ -1,4 +1,5 @@
-//! All actors of one node by path. The tree belongs to the node, because a process may contain several nodes.
+//! All actors of one node by path. The tree belongs to the node, because a process may contain
+//! several nodes.
 
 use super::{ActorPath, ActorSlot, ActorStatus};
 use cluster::lock;
@@ -20,11 +21,13 @@ pub struct ActorTree {
 #[derive(Default)]
 struct TreeSlots {
     present: BTreeMap<ActorPath, Arc<ActorSlot>>,
-    /// The status and history of removed actors, newest last. There is at most one entry for each path, and none for a path in `present`.
+    /// The status and history of removed actors, newest last. There is at most one entry for each
+    /// path, and none for a path in `present`.
     removed: VecDeque<Arc<ActorSlot>>,
 }
 
-/// The result of looking up an actor's path in the supervision tree: a present actor or a removed one.
+/// The result of looking up an actor's path in the supervision tree: a present actor or a removed
+/// one.
 #[derive(Clone)]
 pub enum TreeEntry {
     Present(Arc<ActorSlot>),
@@ -37,7 +40,8 @@ impl ActorTree {
         Self::default()
     }
 
-    /// The status of every actor, without asking any. Parents come before their children, siblings are sorted by name.
+    /// The status of every actor, without asking any. Parents come before their children, siblings
+    /// are sorted by name.
     pub fn statuses(&self) -> Vec<ActorStatus> {
         self.slots().iter().map(|slot| slot.status()).collect()
     }
@@ -62,7 +66,8 @@ impl ActorTree {
         })
     }
 
-    /// Number of restarts by the kind of actor and by how the previous incarnation ended. Includes removed actors.
+    /// Number of restarts by the kind of actor and by how the previous incarnation ended. Includes
+    /// removed actors.
     pub fn restarts(&self) -> Vec<(&'static str, &'static str, u64)> {
         let restarts = lock(&self.restarts);
         restarts
@@ -93,7 +98,8 @@ impl ActorTree {
         }
     }
 
-    /// Removes an actor and everything below it. Does nothing if another actor has the same path by now.
+    /// Removes an actor and everything below it. Does nothing if another actor has the same path by
+    /// now.
     pub(crate) fn remove(&self, slot: &Arc<ActorSlot>) {
         let mut slots = self.locked();
         let TreeSlots { present, removed } = &mut *slots;
@@ -118,7 +124,8 @@ impl ActorTree {
         removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
     }
 
-    /// Lists an actor as removed although it had no slot in the tree, because it was not running while its service was idle.
+    /// Lists an actor as removed although it had no slot in the tree, because it was not running
+    /// while its service was idle.
     pub fn note_removed(&self, id: ActorPath, kind: &'static str) {
         let TreeSlots { present, removed } = &mut *self.locked();
         if !present.contains_key(&id) && removed.iter().all(|slot| *slot.id() != id) {

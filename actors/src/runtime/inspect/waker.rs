@@ -1,7 +1,9 @@
-//! Wakes an actor when it has work. Further wake-ups are suppressed until the actor has checked for work.
+//! Wakes an actor when it has work. Further wake-ups are suppressed until the actor has checked for
+//! work.
 //!
-//! ractor's mailbox has no bound. Therefore only wake messages go through it, and at most one of them is waiting, however much is sent to
-//! the actor. Losing a wake-up while the actor is not running is harmless, because an actor checks for work when it starts.
+//! ractor's mailbox has no bound. Therefore only wake messages go through it, and at most one of
+//! them is waiting, however much is sent to the actor. Losing a wake-up while the actor is not
+//! running is harmless, because an actor checks for work when it starts.
 
 use cluster::lock;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -34,7 +36,8 @@ impl ActorWaker {
         callback();
     }
 
-    /// Clears the actor's wake-up flag. Called before the actor looks for work, so that anything that arrives meanwhile wakes it again.
+    /// Clears the actor's wake-up flag. Called before the actor looks for work, so that anything
+    /// that arrives meanwhile wakes it again.
     pub(crate) fn acknowledge(&self) {
         self.locked().is_woken = false;
     }

@@ -1,8 +1,9 @@
 //! Runs every actor on ractor: wakes it, lets it work in small steps, and records how it ended.
 //!
-//! ractor's mailbox has no bound, so it carries only wake messages, at most one at a time. When woken, an actor first applies injected
-//! faults (drills), then answers requests for its internal state, then handles stop requests, and then does its work. After a few steps it
-//! returns to ractor, which checks whether the actor was killed.
+//! ractor's mailbox has no bound, so it carries only wake messages, at most one at a time. When
+//! woken, an actor first applies injected faults (drills), then answers requests for its internal
+//! state, then handles stop requests, and then does its work. After a few steps it returns to
+//! ractor, which checks whether the actor was killed.
 
 use crate::runtime::{
     inspect::{ActorSlot, ActorTree, ExitReason},
@@ -24,11 +25,12 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// The most steps of work that an actor does before it returns to ractor, which then checks for a kill.
+/// The most steps of work that an actor does before it returns to ractor, which then checks for a
+/// kill.
 const STEPS_MAX: usize = 32;
 
-/// An actor whose deadline stays in the past is called again only after this time, so that a bug does not keep a core
-/// busy.
+/// An actor whose deadline stays in the past is called again only after this time, so that a bug
+/// does not keep a core busy.
 const EXPIRED_DEADLINE_DELAY: Duration = Duration::from_millis(1);
 
 /// What all actors of one node share.
@@ -111,8 +113,8 @@ impl<O: HostedActor> ActorRunner<O> {
         Ok((actor.get_cell(), ended))
     }
 
-    /// Lets the actor do a few steps of work, or fewer if it has nothing left to do. If the actor ends or panics, the reason is recorded
-    /// before any other actor learns of it.
+    /// Lets the actor do a few steps of work, or fewer if it has nothing left to do. If the actor
+    /// ends or panics, the reason is recorded before any other actor learns of it.
     async fn run(
         &self,
         myself: &ActorRef<WakeMessage>,
@@ -185,7 +187,8 @@ impl<O: HostedActor> ActorRunner<O> {
         None
     }
 
-    /// Waits while a stall that an operator has injected into the actor is in effect. Returns whether there was a stall.
+    /// Waits while a stall that an operator has injected into the actor is in effect. Returns
+    /// whether there was a stall.
     async fn wait_for_stall(&self) -> bool {
         let mut was_stalled = false;
         loop {
@@ -217,8 +220,8 @@ impl<O: HostedActor> ActorRunner<O> {
         }
     }
 
-    /// Sets a timer that wakes the actor at its deadline. An earlier timer is kept: when it fires there is nothing to
-    /// do, and it is set again.
+    /// Sets a timer that wakes the actor at its deadline. An earlier timer is kept: when it fires
+    /// there is nothing to do, and it is set again.
     fn set_timer(&self, incarnation: &mut RunningActor<O>) {
         let now = self.environment.world.now();
         let Some(deadline) = incarnation.hosted.deadline() else {
@@ -318,7 +321,8 @@ impl<O: HostedActor> Actor for ActorRunner<O> {
 }
 
 impl<O> Drop for RunningActor<O> {
-    /// Records the actor's exit if it was killed or the runtime has shut down. All other exits have already been recorded.
+    /// Records the actor's exit if it was killed or the runtime has shut down. All other exits have
+    /// already been recorded.
     fn drop(&mut self) {
         self.slot.end_as_killed(self.number, self.world.now());
     }
@@ -381,8 +385,8 @@ impl<B: ActorLogic> MailboxActor<B> {
         step
     }
 
-    /// Runs `call` on the actor's logic with a new context, starts the tasks that it has spawned, and returns whether it has ended the
-    /// actor.
+    /// Runs `call` on the actor's logic with a new context, starts the tasks that it has spawned,
+    /// and returns whether it has ended the actor.
     fn run(
         &mut self,
         activity: &'static str,
@@ -420,7 +424,8 @@ impl<B: ActorLogic> MailboxActor<B> {
         }
     }
 
-    /// Whether the deadline has passed. One that stays in the past counts only once per [`EXPIRED_DEADLINE_DELAY`].
+    /// Whether the deadline has passed. One that stays in the past counts only once per
+    /// [`EXPIRED_DEADLINE_DELAY`].
     fn is_due(&self, now: Instant) -> bool {
         let paused = self
             .expired

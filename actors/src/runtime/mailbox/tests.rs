@@ -20,7 +20,8 @@ fn drain(mailbox: &Mailbox<Number>) -> Vec<u32> {
         .collect()
 }
 
-/// Sends the numbers 1 to 5 to a mailbox without reading it. Checks the result of the last send, the queued messages and the counters.
+/// Sends the numbers 1 to 5 to a mailbox without reading it. Checks the result of the last send,
+/// the queued messages and the counters.
 fn check(
     overflow: OverflowPolicy,
     last: Result<SendOutcome, MailboxSendError<Number>>,

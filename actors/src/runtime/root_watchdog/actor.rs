@@ -1,8 +1,9 @@
-//! A task that starts the root supervisor, and restarts it by the same rules as any child of a supervisor.
+//! A task that starts the root supervisor, and restarts it by the same rules as any child of a
+//! supervisor.
 //!
-//! The node's startup code owns this task. If the root keeps failing, its restart is delayed like that of any other child, and requests
-//! keep using the state that actors published last. The delay is shorter than for other children, because without the root no actor is
-//! restarted.
+//! The node's startup code owns this task. If the root keeps failing, its restart is delayed like
+//! that of any other child, and requests keep using the state that actors published last. The delay
+//! is shorter than for other children, because without the root no actor is restarted.
 
 use crate::runtime::{
     inspect::ActorSlot,
@@ -57,8 +58,8 @@ impl RootWatchdog {
         Self { stop, task }
     }
 
-    /// Stops all actors in reverse order. Takes at most a few seconds longer than the root's policy allows. Actors that
-    /// do not stop by then are abandoned.
+    /// Stops all actors in reverse order. Takes at most a few seconds longer than the root's policy
+    /// allows. Actors that do not stop by then are abandoned.
     pub async fn stop(mut self) {
         self.stop.send_replace(true);
         // Fails only if the task panicked, and then there is nothing left to stop.

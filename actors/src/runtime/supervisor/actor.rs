@@ -1,8 +1,8 @@
-//! The actor of a supervisor. It starts and stops children as the [`Supervisor`] decides, and reports to it which have
-//! ended.
+//! The actor of a supervisor. It starts and stops children as the [`Supervisor`] decides, and
+//! reports to it which have ended.
 //!
-//! It waits only for the start of a child, which is a plain function. Children that do not stop are handled by the
-//! deadlines of the [`Supervisor`].
+//! It waits only for the start of a child, which is a plain function. Children that do not stop are
+//! handled by the deadlines of the [`Supervisor`].
 
 use super::{
     ChildRemoval, RestartPolicy, Supervisor, SupervisorEffect, SupervisorHandle, SupervisorOutcome,
@@ -26,14 +26,16 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-/// How long an actor may take to stop: it finishes its current message and runs `stop`, neither of which waits for
-/// anything.
+/// How long an actor may take to stop: it finishes its current message and runs `stop`, neither of
+/// which waits for anything.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
 
-/// How much longer than its children a supervisor may take to stop, for killing them and noticing their end.
+/// How much longer than its children a supervisor may take to stop, for killing them and noticing
+/// their end.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
 
-/// How long a failed supervisor waits for its children to end, so that their slots are free when it is restarted.
+/// How long a failed supervisor waits for its children to end, so that their slots are free when it
+/// is restarted.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) type SpawnResult = Result<(ActorCell, JoinHandle<()>), SpawnErr>;
@@ -228,7 +230,8 @@ impl SupervisorActor {
             if self.known.contains_key(&id) {
                 continue;
             }
-            // Fails while the supervisor stops. The children in the list then start with its next incarnation.
+            // Fails while the supervisor stops. The children in the list then start with its next
+            // incarnation.
             if self.supervisor.add(listed.child.spec(), now).is_ok() {
                 if !self.leaving.contains_key(&id) {
                     self.environment.tree.insert(listed.child.slot());
@@ -243,7 +246,8 @@ impl SupervisorActor {
         self.environment.tree.remove(listed.child.slot());
     }
 
-    /// Carries out the actions that the [`Supervisor`] has decided, such as starting and stopping children, until none is left.
+    /// Carries out the actions that the [`Supervisor`] has decided, such as starting and stopping
+    /// children, until none is left.
     async fn perform(&mut self) -> Option<SupervisorOutcome> {
         loop {
             let effects = self.supervisor.take_effects();
@@ -281,7 +285,8 @@ impl SupervisorActor {
         let now = self.environment.world.now();
         let chance = self.environment.world.random_u64();
         let Some(child) = self.known.get(&id).map(|listed| listed.child.clone()) else {
-            // The child was removed from the list in the meantime. Reporting an end has it forgotten.
+            // The child was removed from the list in the meantime. Reporting an end has it
+            // forgotten.
             return self.supervisor.exited(&id, false, chance, now);
         };
         if child.slot().is_occupied() {
@@ -297,14 +302,15 @@ impl SupervisorActor {
                     .insert(id.clone(), (cell, Arc::clone(child.slot())));
                 self.supervisor.started(&id, now);
             }
-            // The child is not linked yet, so no event reports its end. The reason is in its history.
+            // The child is not linked yet, so no event reports its end. The reason is in its
+            // history.
             Err(_) => {
                 child.slot().force_end(now);
                 self.supervisor.exited(&id, true, chance, now);
             }
         }
-        // Children start on the threads that serve requests. Let requests run in between, because there may be a
-        // thousand children.
+        // Children start on the threads that serve requests. Let requests run in between, because
+        // there may be a thousand children.
         tokio::task::yield_now().await;
     }
 
@@ -399,8 +405,8 @@ impl HostedActor for SupervisorActor {
                 let _ = cell.wait(None).await;
             }
         };
-        // A child cannot be interrupted in the middle of a message. Its slot is checked again before the child is
-        // restarted.
+        // A child cannot be interrupted in the middle of a message. Its slot is checked again
+        // before the child is restarted.
         let _ = tokio::time::timeout(CLEAN_UP_TIMEOUT, ended).await;
     }
 }

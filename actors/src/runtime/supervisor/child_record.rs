@@ -10,11 +10,13 @@ pub(super) struct ChildRecord {
     /// Times of failures within the window; at most one more than allowed.
     pub(super) failures: VecDeque<Instant>,
     pub(super) last_failed_at: Option<Instant>,
-    /// How many times in a row the child has entered the state `down`, the long backoff after too many failures.
+    /// How many times in a row the child has entered the state `down`, the long backoff after too
+    /// many failures.
     pub(super) times_down: u32,
     /// The child stops because another one failed, and is started again.
     pub(super) restarts_with_others: bool,
-    /// Set if the child was removed. Contains the child with the same id that replaces it, if there is one.
+    /// Set if the child was removed. Contains the child with the same id that replaces it, if there
+    /// is one.
     pub(super) removed: Option<ReplacementSpec>,
 }
 
@@ -43,7 +45,8 @@ impl ChildRecord {
         }
     }
 
-    /// Whether the supervisor should keep a child with this id: the child was not removed, or another one with the same id replaces it.
+    /// Whether the supervisor should keep a child with this id: the child was not removed, or
+    /// another one with the same id replaces it.
     pub(super) fn is_wanted(&self) -> bool {
         !matches!(self.removed, Some(None))
     }
@@ -55,7 +58,8 @@ impl ChildRecord {
         )
     }
 
-    /// Whether this child no longer delays the start of later children: it runs, has ended, or was removed.
+    /// Whether this child no longer delays the start of later children: it runs, has ended, or was
+    /// removed.
     pub(super) fn is_ready(&self) -> bool {
         self.removed.is_some()
             || matches!(self.state, ChildState::Running { .. } | ChildState::Ended)

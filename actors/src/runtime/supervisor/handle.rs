@@ -1,8 +1,9 @@
 //! The list of children that a supervisor should have.
 //!
-//! The list is kept outside the supervisor, so that a restarted supervisor starts the same children in the same order.
-//! It may be changed at any time and from any thread, even while the supervisor is not running. The supervisor compares
-//! the list with its children and starts or stops what differs.
+//! The list is kept outside the supervisor, so that a restarted supervisor starts the same children
+//! in the same order.
+//! It may be changed at any time and from any thread, even while the supervisor is not running. The
+//! supervisor compares the list with its children and starts or stops what differs.
 
 use super::{Child, ChildSpec, RestartPolicy, SupervisorPolicy};
 use crate::runtime::inspect::{ActorPath, ActorSlot};
@@ -21,8 +22,8 @@ pub struct SupervisorHandle {
 
 struct ChildList {
     children: Vec<ListedChild>,
-    /// The number of changes to the list of children so far. A child's number is that of the change that added it, so that a child which
-    /// was removed and added again is recognised as a new one.
+    /// The number of changes to the list of children so far. A child's number is that of the change
+    /// that added it, so that a child which was removed and added again is recognised as a new one.
     changes: u64,
     closed: bool,
 }
@@ -120,7 +121,8 @@ impl SupervisorHandle {
             .collect()
     }
 
-    /// Removes a child that has ended for good, so that a restarted supervisor does not start it again.
+    /// Removes a child that has ended for good, so that a restarted supervisor does not start it
+    /// again.
     pub(crate) fn remove_ended(&self, number: u64) {
         self.remove_where(|listed| listed.number == number);
     }

@@ -1,5 +1,5 @@
-//! The settings of a supervisor: which children are restarted after a failure, how long that waits, and how many failures
-//! are tolerated.
+//! The settings of a supervisor: which children are restarted after a failure, how long that waits,
+//! and how many failures are tolerated.
 
 use cluster::backoff::backoff;
 use std::time::Duration;
@@ -11,7 +11,8 @@ pub enum RestartStrategy {
     OneForOne,
     /// All children are restarted. For children that depend on state created by any other child.
     OneForAll,
-    /// Children started after the failed one are restarted with it. For children that depend on state created by earlier children.
+    /// Children started after the failed one are restarted with it. For children that depend on
+    /// state created by earlier children.
     RestForOne,
 }
 
@@ -32,20 +33,21 @@ pub struct SupervisorPolicy {
     /// Restarts of one child within `window` before its state is `down`. 5 is a good start.
     pub restarts_max: u32,
     pub window: Duration,
-    /// The shortest wait before a failed child actor is restarted. The first wait is between this and twice this, and the upper end doubles
-    /// with each failure in `window`.
+    /// The shortest wait before a failed child actor is restarted. The first wait is between this
+    /// and twice this, and the upper end doubles with each failure in `window`.
     pub backoff_min: Duration,
     /// The cap on the exponential backoff before a failed child actor is restarted.
     pub backoff_max: Duration,
-    /// The shortest wait before restarting a child actor that is `down` because it failed too often.
+    /// The shortest wait before restarting a child actor that is `down` because it failed too
+    /// often.
     pub down_min: Duration,
     /// The longest wait before restarting a child actor that is `down` because it failed too often.
     pub down_max: Duration,
-    /// The supervisor gives up if more than this many different children, and more than a quarter of all, fail within
-    /// `window`.
+    /// The supervisor gives up if more than this many different children, and more than a quarter
+    /// of all, fail within `window`.
     pub failing_max: usize,
-    /// How long all children together may take to stop before the rest is killed. Must be more than the same setting of
-    /// supervisors below this one.
+    /// How long all children together may take to stop before the rest is killed. Must be more than
+    /// the same setting of supervisors below this one.
     pub stop_within: Duration,
     pub children_max: usize,
 }

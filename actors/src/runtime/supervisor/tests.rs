@@ -150,8 +150,9 @@ impl SupervisorSimulation {
         self.now = until;
     }
 
-    /// Actions: `b!` fails, `b.` ends well, `?b` fails whenever it is started, `#b` ignores requests to stop, `##b`
-    /// cannot be killed, `+d` is added, `-d` is removed, `leave` stops the supervisor, and `100ms` waits.
+    /// Actions: `b!` fails, `b.` ends well, `?b` fails whenever it is started, `#b` ignores
+    /// requests to stop, `##b` cannot be killed, `+d` is added, `-d` is removed, `leave` stops the
+    /// supervisor, and `100ms` waits.
     fn run_action(&mut self, action: &str) {
         let marked = |mark: &str| action.strip_prefix(mark).map(id);
         if action == "leave" {
@@ -187,7 +188,8 @@ impl SupervisorSimulation {
     }
 }
 
-/// Runs `actions` after the start. Expected are the effects: `+` started, `-` asked to stop, `x` killed, `~` forgotten.
+/// Runs `actions` after the start. Expected are the effects: `+` started, `-` asked to stop, `x`
+/// killed, `~` forgotten.
 fn check(strategy: RestartStrategy, children: &str, actions: &str, expected: &str) {
     let mut simulation = SupervisorSimulation::with(strategy, children);
     simulation.log.clear();
@@ -490,8 +492,9 @@ fn actions() -> impl Generator<Value = Vec<SimulatedAction>> {
 }
 
 proptest! {
-    /// For any sequence of actions, a child never runs twice at the same time (checked by the simulation). Once nothing
-    /// fails any more, all permanent children run, unless the supervisor gave up.
+    /// For any sequence of actions, a child never runs twice at the same time (checked by the
+    /// simulation). Once nothing fails any more, all permanent children run, unless the supervisor
+    /// gave up.
     #[test]
     fn no_child_is_lost_and_none_runs_twice(
         actions in actions(),

@@ -1,4 +1,5 @@
-//! One failover level (endpoints of the same priority and distance), and the load balancing methods that pick one of its endpoints.
+//! One failover level (endpoints of the same priority and distance), and the load balancing methods
+//! that pick one of its endpoints.
 
 use super::{
     BalancerTarget, EndpointRank, LevelCapacity, PickRandom, TriedEndpoints, mix,
@@ -15,8 +16,8 @@ use std::{
 };
 use strum::VariantArray;
 
-/// How often an endpoint is drawn at random before all are searched in order. A search favours the neighbours of
-/// excluded endpoints: with half of them excluded, by less than a percent.
+/// How often an endpoint is drawn at random before all are searched in order. A search favours the
+/// neighbours of excluded endpoints: with half of them excluded, by less than a percent.
 const DRAWS: u32 = 8;
 
 #[derive(Debug)]
@@ -38,7 +39,8 @@ pub(super) struct Candidate {
     share: f64,
     /// The endpoint's id, scrambled by [`mix`] for rendezvous hashing.
     pub(super) hash: u64,
-    /// Whether the configuration drains the endpoint. An operator's drain command is stored in `load`.
+    /// Whether the configuration drains the endpoint. An operator's drain command is stored in
+    /// `load`.
     drain: bool,
 }
 
@@ -70,14 +72,16 @@ impl RoundRobinCounter {
     }
 }
 
-/// Which endpoints the balancer accepts when it picks one, from the strictest condition to the most lenient.
+/// Which endpoints the balancer accepts when it picks one, from the strictest condition to the most
+/// lenient.
 #[derive(Clone, Copy, VariantArray)]
 pub(super) enum PickPreference {
     Fresh,
     Usable,
     Untried,
     Staying,
-    /// Accepts any endpoint that the request has not tried yet. It is the strictest preference that accepts draining endpoints.
+    /// Accepts any endpoint that the request has not tried yet. It is the strictest preference that
+    /// accepts draining endpoints.
     UntriedLeaving,
     Any,
 }
@@ -88,7 +92,8 @@ pub(super) struct PickContext<'a> {
     pub(super) now: Instant,
     pub(super) key: u64,
     pub(super) tried: TriedEndpoints,
-    /// Whether the failover level that is being searched is in panic mode, in which the health of its endpoints is ignored.
+    /// Whether the failover level that is being searched is in panic mode, in which the health of
+    /// its endpoints is ignored.
     pub(super) panicking: bool,
 }
 
@@ -120,7 +125,8 @@ impl Candidate {
 }
 
 impl EndpointLevel {
-    /// Creates a failover level from `targets`: endpoints with their indexes in the service's list. All have a weight above 0.
+    /// Creates a failover level from `targets`: endpoints with their indexes in the service's list.
+    /// All have a weight above 0.
     pub(super) fn new(
         balance: &BalancePolicy,
         rank: EndpointRank,
@@ -181,7 +187,8 @@ impl EndpointLevel {
             .find(|candidate| candidate.endpoint == endpoint)
     }
 
-    /// Returns the index of the endpoint with this id in the service's list, and whether it is usable and not yet tried by the request.
+    /// Returns the index of the endpoint with this id in the service's list, and whether it is
+    /// usable and not yet tried by the request.
     pub(super) fn by_id(&self, id: u64, context: &PickContext<'_>) -> Option<(usize, bool)> {
         let found = self
             .candidates
@@ -212,8 +219,8 @@ impl EndpointLevel {
         capacity
     }
 
-    /// Picks an endpoint that matches `preference`. Returns its index in the service's list, or `None` if there is
-    /// none.
+    /// Picks an endpoint that matches `preference`. Returns its index in the service's list, or
+    /// `None` if there is none.
     pub(super) fn pick(
         &self,
         preference: PickPreference,
@@ -240,9 +247,11 @@ impl EndpointLevel {
         picked.map(|candidate| candidate.endpoint)
     }
 
-    /// Draws two endpoints by weight and takes the one with the lower cost, or the first if both cost the same.
-    /// Comparing only two avoids the worst endpoints without sending all requests to the best one. An endpoint in slow
-    /// start is drawn less often. One that refuses more requests than the other gets only those for which it is drawn first.
+    /// Draws two endpoints by weight and takes the one with the lower cost, or the first if both
+    /// cost the same.
+    /// Comparing only two avoids the worst endpoints without sending all requests to the best one.
+    /// An endpoint in slow start is drawn less often. One that refuses more requests than the other
+    /// gets only those for which it is drawn first.
     fn better_of_two(
         &self,
         preference: PickPreference,
@@ -278,8 +287,8 @@ impl EndpointLevel {
         )
     }
 
-    /// Draws endpoints at random by weight until `wanted` accepts one. After `DRAWS` attempts, it takes the next one in the list that
-    /// `fits` accepts.
+    /// Draws endpoints at random by weight until `wanted` accepts one. After `DRAWS` attempts, it
+    /// takes the next one in the list that `fits` accepts.
     fn draw(
         &self,
         random: &mut PickRandom,
@@ -304,8 +313,9 @@ impl EndpointLevel {
             .find(|at| fits(*at))
     }
 
-    /// Picks the next endpoint of the round-robin order. If it does not match, the following one takes the turn and the
-    /// order continues from there. An endpoint in slow start uses only part of its turns.
+    /// Picks the next endpoint of the round-robin order. If it does not match, the following one
+    /// takes the turn and the order continues from there. An endpoint in slow start uses only part
+    /// of its turns.
     fn next_in_turn(
         &self,
         preference: PickPreference,
@@ -328,15 +338,17 @@ impl EndpointLevel {
                     .iter()
                     .any(|candidate| candidate.meets(preference, context))
             {
-                // Nothing matches, so searching a whole round would be useless. A round may be long.
+                // Nothing matches, so searching a whole round would be useless. A round may be
+                // long.
                 return None;
             }
         }
         growing
     }
 
-    /// The first endpoint in the key's own order (rendezvous hashing) that is not above its limit: `bound` times its
-    /// share of all requests in flight, including this one, rounded up. A removed endpoint moves only its own keys.
+    /// The first endpoint in the key's own order (rendezvous hashing) that is not above its limit:
+    /// `bound` times its share of all requests in flight, including this one, rounded up. A removed
+    /// endpoint moves only its own keys.
     /// During slow start an endpoint has fewer keys.
     fn by_hash(
         &self,
@@ -345,7 +357,8 @@ impl EndpointLevel {
         bound: f64,
     ) -> Option<&Candidate> {
         let preferred = self.first_by_hash(preference, context, |_| true)?;
-        // The limit is at least one request, so an idle endpoint can be taken without adding up the others.
+        // The limit is at least one request, so an idle endpoint can be taken without adding up the
+        // others.
         if preferred.load.in_flight() == 0 {
             return Some(preferred);
         }
@@ -401,8 +414,9 @@ impl EndpointLevel {
     }
 }
 
-/// Returns an endpoint's score for the request's key in weighted rendezvous hashing, where the highest score wins. Each endpoint wins for
-/// its share of all keys. If all shares are equal they do not change the order and are left out.
+/// Returns an endpoint's score for the request's key in weighted rendezvous hashing, where the
+/// highest score wins. Each endpoint wins for its share of all keys. If all shares are equal they
+/// do not change the order and are left out.
 fn score(candidate: &Candidate, context: &PickContext<'_>, equal_shares: bool) -> f64 {
     let uniform = ((mix(candidate.hash ^ context.key) >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
     if equal_shares {

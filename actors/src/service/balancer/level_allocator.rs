@@ -1,14 +1,17 @@
-//! Decides what share of a service's traffic each failover level gets, depending on how much of each level is healthy.
+//! Decides what share of a service's traffic each failover level gets, depending on how much of
+//! each level is healthy.
 //!
-//! The nearest level gets as much as it can carry, the next one gets the rest, and so on. A level can carry its healthy
-//! share times `spill`, at most everything: with 1.4 it needs no other level as long as 72 % of it are healthy. Traffic
-//! leaves a level as soon as its capacity falls. It returns only when the capacity has been higher for the whole
-//! `hysteresis`, so that a level that keeps changing does not move the traffic each time. If the other levels cannot
-//! carry the traffic, it returns earlier.
+//! The nearest level gets as much as it can carry, the next one gets the rest, and so on. A level
+//! can carry its healthy share times `spill`, at most everything: with 1.4 it needs no other level
+//! as long as 72 % of it are healthy. Traffic leaves a level as soon as its capacity falls. It
+//! returns only when the capacity has been higher for the whole `hysteresis`, so that a level that
+//! keeps changing does not move the traffic each time. If the other levels cannot carry the
+//! traffic, it returns earlier.
 //!
-//! Panic mode applies only if all levels together cannot carry the traffic. Health is then ignored in each level whose healthy share is
-//! below `panic_threshold`. It is then more likely that the health checks are wrong than that so many endpoints are down; and if they are
-//! down, the few healthy ones would be overloaded next.
+//! Panic mode applies only if all levels together cannot carry the traffic. Health is then ignored
+//! in each level whose healthy share is below `panic_threshold`. It is then more likely that the
+//! health checks are wrong than that so many endpoints are down; and if they are down, the few
+//! healthy ones would be overloaded next.
 
 use super::{EndpointRank, LEVELS_MAX, LevelShares};
 use config::SpreadPolicy;
@@ -31,7 +34,8 @@ pub struct LevelCapacity {
 #[derive(Debug)]
 pub struct LevelAllocator {
     policy: SpreadPolicy,
-    /// The share of traffic that each failover level may get, the preferred level first, for at most [`LEVELS_MAX`] levels.
+    /// The share of traffic that each failover level may get, the preferred level first, for at
+    /// most [`LEVELS_MAX`] levels.
     allowances: Vec<LevelAllowance>,
     shares: LevelShares,
 }
@@ -44,7 +48,8 @@ struct LevelAllowance {
     pending_rise: Option<PendingRise>,
 }
 
-/// A failover level's wait for more traffic: since when it could carry more than it gets, and its lowest capacity since then.
+/// A failover level's wait for more traffic: since when it could carry more than it gets, and its
+/// lowest capacity since then.
 #[derive(Clone, Copy, Debug)]
 struct PendingRise {
     since: Instant,
@@ -52,8 +57,9 @@ struct PendingRise {
 }
 
 impl LevelCapacity {
-    /// Returns the share of all traffic that the failover level can carry: the healthy share of its weight times `spill`, at most 1.
-    /// Draining endpoints carry nothing, although they do not count as unhealthy.
+    /// Returns the share of all traffic that the failover level can carry: the healthy share of its
+    /// weight times `spill`, at most 1. Draining endpoints carry nothing, although they do not
+    /// count as unhealthy.
     fn carries(&self, spill: f64) -> f64 {
         if self.total == 0 {
             0.0
@@ -90,8 +96,8 @@ impl LevelAllowance {
 }
 
 impl LevelAllocator {
-    /// Creates a traffic allocator without earlier state, in which every failover level may at once get as much as its healthy endpoints
-    /// can carry.
+    /// Creates a traffic allocator without earlier state, in which every failover level may at once
+    /// get as much as its healthy endpoints can carry.
     pub fn new(policy: SpreadPolicy, capacities: &[LevelCapacity]) -> Self {
         let mut levels = Self {
             policy,
@@ -107,8 +113,9 @@ impl LevelAllocator {
         levels
     }
 
-    /// Creates an allocator that continues from the traffic shares that a previous instance has published. A failover level that got less
-    /// than it can carry was waiting for its share to rise, and starts that wait again.
+    /// Creates an allocator that continues from the traffic shares that a previous instance has
+    /// published. A failover level that got less than it can carry was waiting for its share to
+    /// rise, and starts that wait again.
     pub fn resume(
         policy: SpreadPolicy,
         capacities: &[LevelCapacity],
@@ -128,8 +135,9 @@ impl LevelAllocator {
         levels
     }
 
-    /// Applies the current endpoint weights of the failover levels, the preferred level first. Returns the new traffic shares if they
-    /// differ. Levels are identified by their ranks; a new level gets its share at once, without the wait that a recovered level has.
+    /// Applies the current endpoint weights of the failover levels, the preferred level first.
+    /// Returns the new traffic shares if they differ. Levels are identified by their ranks; a new
+    /// level gets its share at once, without the wait that a recovered level has.
     pub fn observe(&mut self, capacities: &[LevelCapacity], now: Instant) -> Option<LevelShares> {
         let mut before = std::mem::take(&mut self.allowances);
         for capacity in capacities.iter().take(LEVELS_MAX) {
@@ -145,7 +153,8 @@ impl LevelAllocator {
         self.update_shares()
     }
 
-    /// Applies the policy of a reloaded configuration. Returns the new traffic shares of the failover levels if they differ.
+    /// Applies the policy of a reloaded configuration. Returns the new traffic shares of the
+    /// failover levels if they differ.
     pub fn reconfigure(&mut self, policy: SpreadPolicy, now: Instant) -> Option<LevelShares> {
         self.policy = policy;
         self.expire(now)
@@ -160,7 +169,8 @@ impl LevelAllocator {
             .min()
     }
 
-    /// Gives more traffic to failover levels that have waited out the hysteresis. Returns the new shares if they differ.
+    /// Gives more traffic to failover levels that have waited out the hysteresis. Returns the new
+    /// shares if they differ.
     pub fn expire(&mut self, now: Instant) -> Option<LevelShares> {
         for allowance in &mut self.allowances {
             allowance.observe(
@@ -223,9 +233,10 @@ impl LevelAllocator {
         }))
     }
 
-    /// Sets the traffic shares in `given` when the failover levels together can carry only the fraction `carried` of the traffic. The
-    /// shares are scaled up to the whole. If nothing is healthy, they follow the weight that is not draining, and if everything is
-    /// draining, the preferred level gets all.
+    /// Sets the traffic shares in `given` when the failover levels together can carry only the
+    /// fraction `carried` of the traffic. The shares are scaled up to the whole. If nothing is
+    /// healthy, they follow the weight that is not draining, and if everything is draining, the
+    /// preferred level gets all.
     fn overcommit(&self, given: &mut [f64; LEVELS_MAX], carried: f64) {
         let staying: u64 = self
             .allowances
@@ -477,8 +488,8 @@ mod tests {
             }
         }
 
-        /// While the far level can carry everything, the near one never gets more than it could carry throughout the
-        /// last 30 seconds.
+        /// While the far level can carry everything, the near one never gets more than it could
+        /// carry throughout the last 30 seconds.
         #[test]
         fn traffic_returns_no_faster_than_the_hysteresis(
             steps in prop::collection::vec((1..20u64, 0..=10u64), 1..80),

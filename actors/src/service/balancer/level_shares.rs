@@ -1,19 +1,22 @@
-//! The traffic shares of all failover levels in one 64-bit word. Each level has one byte, with its share in percent and whether it is in
-//! panic mode, in which health is ignored.
+//! The traffic shares of all failover levels in one 64-bit word. Each level has one byte, with its
+//! share in percent and whether it is in panic mode, in which health is ignored.
 
 use std::fmt;
 
-/// The most failover levels of a balancer, one per byte of a 64-bit word. Enough for three localities in two priorities, and two more.
+/// The most failover levels of a balancer, one per byte of a 64-bit word. Enough for three
+/// localities in two priorities, and two more.
 pub const LEVELS_MAX: usize = 8;
 
 const PANIC: u64 = 0x80;
 
-/// The share of traffic that each failover level gets, small enough to be read atomically. A balancer ignores levels that it does not have.
+/// The share of traffic that each failover level gets, small enough to be read atomically. A
+/// balancer ignores levels that it does not have.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct LevelShares(pub(super) u64);
 
 impl LevelShares {
-    /// Packs each failover level's percentage of the traffic, and whether health is ignored in it. The percentages have to add up to 100.
+    /// Packs each failover level's percentage of the traffic, and whether health is ignored in it.
+    /// The percentages have to add up to 100.
     pub(super) fn new(levels: impl Iterator<Item = (u8, bool)>) -> Self {
         let byte =
             |(percent, panics): (u8, bool)| u64::from(percent) | if panics { PANIC } else { 0 };
@@ -30,7 +33,8 @@ impl LevelShares {
         (self.byte(level) & !PANIC) as u8
     }
 
-    /// Whether health is ignored in the level, because too little of it is healthy and no other level can help.
+    /// Whether health is ignored in the level, because too little of it is healthy and no other
+    /// level can help.
     pub fn is_panicking(self, level: usize) -> bool {
         self.byte(level) & PANIC != 0
     }
@@ -39,8 +43,8 @@ impl LevelShares {
         (0..LEVELS_MAX).any(|level| self.is_panicking(level))
     }
 
-    /// Returns the failover level that the uniformly distributed random number `drawn` selects by traffic share; `LEVELS_MAX` if the shares
-    /// do not add up.
+    /// Returns the failover level that the uniformly distributed random number `drawn` selects by
+    /// traffic share; `LEVELS_MAX` if the shares do not add up.
     pub(super) fn level(self, drawn: u64) -> usize {
         let mut point = ((u128::from(drawn) * 100) >> 64) as u64;
         for level in 0..LEVELS_MAX {
@@ -62,7 +66,8 @@ impl LevelShares {
     }
 }
 
-/// Prints each failover level's percentage of the traffic, such as `70 30`, with `!` after a level in panic mode, where health is ignored.
+/// Prints each failover level's percentage of the traffic, such as `70 30`, with `!` after a level
+/// in panic mode, where health is ignored.
 impl fmt::Debug for LevelShares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let last = (0..LEVELS_MAX)

@@ -1,12 +1,13 @@
-//! The order of endpoints for round robin, spread so that an endpoint with a high weight is not picked several times in
-//! a row without need.
+//! The order of endpoints for round robin, spread so that an endpoint with a high weight is not
+//! picked several times in a row without need.
 
-/// The longest weighted round-robin cycle: about this many turns, or four per endpoint if that is more. In a shortened cycle, weights are
-/// accurate to about 0.1 %.
+/// The longest weighted round-robin cycle: about this many turns, or four per endpoint if that is
+/// more. In a shortened cycle, weights are accurate to about 0.1 %.
 const TURNS_MAX: u64 = 4_096;
 
-/// Returns one cycle of weighted round robin, as indexes into `weights`. Each index occurs as often as its weight, divided by the weights'
-/// greatest common divisor. Turn `k` of a weight `w` is at `(k + ½) / w` of the cycle.
+/// Returns one cycle of weighted round robin, as indexes into `weights`. Each index occurs as often
+/// as its weight, divided by the weights' greatest common divisor. Turn `k` of a weight `w` is at
+/// `(k + ½) / w` of the cycle.
 pub(super) fn round_robin_order(weights: &[u32]) -> Box<[u32]> {
     let common = weights.iter().copied().map(u64::from).fold(0, gcd).max(1);
     let sum: u64 = weights.iter().copied().map(u64::from).sum::<u64>() / common;

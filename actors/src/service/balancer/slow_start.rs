@@ -1,10 +1,12 @@
-//! Slow start: increases the weight of an endpoint gradually after it was added or has become healthy.
+//! Slow start: increases the weight of an endpoint gradually after it was added or has become
+//! healthy.
 
 use crate::service::endpoint_state::EndpointState;
 use config::SlowStart;
 use std::time::{Duration, Instant};
 
-/// An endpoint's weight during slow start: it grows linearly from `weight_min` to the full weight within `window`.
+/// An endpoint's weight during slow start: it grows linearly from `weight_min` to the full weight
+/// within `window`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlowStartRamp {
     window: Duration,
@@ -24,7 +26,8 @@ impl SlowStartRamp {
         !self.window.is_zero()
     }
 
-    /// Returns the fraction of its configured weight that an endpoint has at `now`, which is below 1 during its slow start.
+    /// Returns the fraction of its configured weight that an endpoint has at `now`, which is below
+    /// 1 during its slow start.
     pub(super) fn factor(&self, load: &EndpointState, now: Instant) -> f64 {
         load.in_rotation_for(now)
             .map_or(1.0, |elapsed| self.after(elapsed))

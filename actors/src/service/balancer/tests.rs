@@ -115,13 +115,14 @@ impl BalancerFixture {
             .expect("there are endpoints")
     }
 
-    /// Sends `requests` with `at_once` of them in flight, and returns how many each endpoint got. Endpoint `i` takes
-    /// `millis[i]`.
+    /// Sends `requests` with `at_once` of them in flight, and returns how many each endpoint got.
+    /// Endpoint `i` takes `millis[i]`.
     fn serve(&mut self, requests: usize, at_once: usize, millis: &[u64]) -> Vec<usize> {
         self.serve_with(requests, at_once, millis, |_, _| 200)
     }
 
-    /// Sends requests like `serve`. `status` chooses each response's status from the endpoint's index and a random number.
+    /// Sends requests like `serve`. `status` chooses each response's status from the endpoint's
+    /// index and a random number.
     fn serve_with(
         &mut self,
         requests: usize,
@@ -611,7 +612,8 @@ fn peeking_does_not_advance_round_robin() {
     }
 }
 
-/// Weight, eligible, tried, in flight, priority, and drained: 0 for no, 1 by the configuration, 2 by an operator.
+/// Weight, eligible, tried, in flight, priority, and drained: 0 for no, 1 by the configuration, 2
+/// by an operator.
 type GeneratedEndpoint = (u32, bool, bool, usize, u16, u8);
 
 proptest! {
@@ -732,7 +734,8 @@ fn a_degraded_region_comes_after_others_and_before_unhealthy_endpoints() {
         fixture.balancer = Balancer::new(&balance, &spread(), targets.collect(), fixture.now);
         let counts = fixture.counts(400);
         assert_eq!(counts[..2], [0, 0], "{balance:?}: {counts:?}");
-        // This node's own verdicts take precedence: unhealthy endpoints are avoided whatever their region reports.
+        // This node's own verdicts take precedence: unhealthy endpoints are avoided whatever their
+        // region reports.
         fixture.loads[2].set_healthy(false, fixture.now);
         fixture.loads[3].set_healthy(false, fixture.now);
         fixture.update_shares();

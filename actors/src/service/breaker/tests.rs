@@ -230,9 +230,9 @@ struct SimulatedAttempt {
     tried: TriedEndpoints,
 }
 
-/// Sends two thousand requests a second to five endpoints, some of which fail for a while. Each request has one retry,
-/// and no actor is involved. Returns the times in milliseconds at which requests failed, and the number of requests to
-/// each endpoint in each second.
+/// Sends two thousand requests a second to five endpoints, some of which fail for a while. Each
+/// request has one retry, and no actor is involved. Returns the times in milliseconds at which
+/// requests failed, and the number of requests to each endpoint in each second.
 fn simulate(
     seconds: u64,
     faults: &[(usize, SimulatedFault, u64, u64)],

@@ -11,8 +11,8 @@ use std::{
 /// A query without a response after this time has failed.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A response is refreshed earlier than its time to live by up to this part, so that nodes do not all query at the same
-/// time.
+/// A response is refreshed earlier than its time to live by up to this part, so that nodes do not
+/// all query at the same time.
 const JITTER: f64 = 0.1;
 
 #[derive(Debug)]
@@ -36,10 +36,11 @@ pub(super) enum LookupState {
     Fresh,
     /// The DNS query failed. The records of an earlier response are still used.
     Failing,
-    /// DNS says that the name does not exist. The records of an earlier response are used for the policy's `stale` time.
+    /// DNS says that the name does not exist. The records of an earlier response are used for the
+    /// policy's `stale` time.
     Gone,
-    /// DNS says that the name has no records of the queried type. Earlier records are used for the policy's `stale` time, unless the name
-    /// has addresses of the other IP version.
+    /// DNS says that the name has no records of the queried type. Earlier records are used for the
+    /// policy's `stale` time, unless the name has addresses of the other IP version.
     Lacking,
 }
 
@@ -68,8 +69,9 @@ impl DnsLookup {
         }
     }
 
-    /// Starts with the DNS records of a previous instance and repeats the query at once. Even without records the query counts as answered,
-    /// so that the name's other addresses do not wait for it.
+    /// Starts with the DNS records of a previous instance and repeats the query at once. Even
+    /// without records the query counts as answered, so that the name's other addresses do not wait
+    /// for it.
     pub(super) fn resume(records: &[DnsRecord], now: Instant) -> Self {
         let state = if records.is_empty() {
             LookupState::Lacking
@@ -83,7 +85,8 @@ impl DnsLookup {
         }
     }
 
-    /// Returns the DNS records with which a restarted lookup can continue; `None` before the first response.
+    /// Returns the DNS records with which a restarted lookup can continue; `None` before the first
+    /// response.
     pub(super) fn known(&self) -> Option<&[DnsRecord]> {
         (!self.is_unheard()).then_some(&self.records)
     }
@@ -105,7 +108,8 @@ impl DnsLookup {
                 lifetime(ttl, policy, chance)
             }
             DnsResponse::NotFound(not_found) => {
-                // The time at which the records are dropped counts from the first response of this kind.
+                // The time at which the records are dropped counts from the first response of this
+                // kind.
                 if !self.state.is_absent() {
                     self.problem = None;
                 }
@@ -221,7 +225,8 @@ impl DnsLookup {
         }
     }
 
-    /// Returns when the cached DNS records are dropped because responses say that they no longer exist; `None` if no drop is pending.
+    /// Returns when the cached DNS records are dropped because responses say that they no longer
+    /// exist; `None` if no drop is pending.
     fn drops_records_at(&self, policy: &DiscoveryPolicy) -> Option<Instant> {
         let (since, _) = self.problem.as_ref()?;
         (self.state.is_absent() && !self.records.is_empty()).then(|| *since + policy.stale)

@@ -4,7 +4,8 @@ use super::ADDRESSES_MAX;
 use cluster::dns::{DnsNotFound, DnsRecord, DnsRecordType, DnsResponse};
 use std::sync::Arc;
 
-/// The most records of one DNS response that are used, so that a forged response cannot fill the memory.
+/// The most records of one DNS response that are used, so that a forged response cannot fill the
+/// memory.
 const RECORDS_MAX: usize = 4 * ADDRESSES_MAX;
 
 /// An SRV record with a target, in the order of preference of RFC 2782.
@@ -35,7 +36,8 @@ impl SrvTarget {
     }
 }
 
-/// Keeps the records that match the type of the query, sorted. If none is left, the response counts as empty.
+/// Keeps the records that match the type of the query, sorted. If none is left, the response counts
+/// as empty.
 pub(super) fn sanitize(kind: DnsRecordType, response: DnsResponse) -> DnsResponse {
     let DnsResponse::Records { records, ttl } = response else {
         return response;

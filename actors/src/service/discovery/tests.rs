@@ -67,7 +67,8 @@ impl DiscoveryFixture {
         self.epoch + Duration::from_secs_f64(seconds)
     }
 
-    /// Runs everything that is due by then. Chance is always 0, so responses are valid for their whole time to live.
+    /// Runs everything that is due by then. Chance is always 0, so responses are valid for their
+    /// whole time to live.
     fn wake(&mut self, seconds: f64) {
         let until = self.at(seconds);
         while let Some(due) = self.discovery.deadline().filter(|due| *due <= until) {
@@ -139,7 +140,8 @@ impl DiscoveryFixture {
     }
 }
 
-/// Addresses separated by spaces, `nx` for a name that does not exist, `none` for no such record, `fail` for a failure.
+/// Addresses separated by spaces, `nx` for a name that does not exist, `none` for no such record,
+/// `fail` for a failure.
 fn answer(text: &str, ttl: u64) -> DnsResponse {
     match text {
         "nx" => DnsResponse::NotFound(DnsNotFound::NoName),
@@ -697,7 +699,8 @@ fn a_reload_with_another_policy_keeps_known_addresses() {
     fixture.expect("-10.0.0.1:80");
 }
 
-/// Generates DNS responses of the kinds in `what`: 0 is a failure, 1 a missing name, 2 a missing record, and higher values are addresses.
+/// Generates DNS responses of the kinds in `what`: 0 is a failure, 1 a missing name, 2 a missing
+/// record, and higher values are addresses.
 fn outcome(what: std::ops::Range<u8>) -> impl Strategy<Value = (DnsRecordType, DnsResponse)> {
     let kind = prop_oneof![Just(DnsRecordType::A), Just(DnsRecordType::Aaaa)];
     let addresses = prop::collection::vec(0..6u8, 0..4);
@@ -733,8 +736,8 @@ fn family() -> impl Strategy<Value = AddressFamily> {
 }
 
 proptest! {
-    /// For any responses, queries are repeated within the bounds, and the effects match the addresses found
-    /// ([`DiscoveryFixture::apply`]).
+    /// For any responses, queries are repeated within the bounds, and the effects match the
+    /// addresses found ([`DiscoveryFixture::apply`]).
     #[test]
     fn the_bounds_hold_for_any_responses(
         family in family(),
@@ -760,7 +763,8 @@ proptest! {
                     }
                 }
                 fixture.apply();
-                // Queries that timed out count as answered as well, at a time that this test does not track.
+                // Queries that timed out count as answered as well, at a time that this test does
+                // not track.
                 queries.retain(|_, answered| now - *answered < Duration::from_secs(10));
             }
             now = until;

@@ -52,7 +52,8 @@ impl PodSource {
         &self.endpoints
     }
 
-    /// Updates the endpoints from a Service's pods. Returns the number of pods if it has just exceeded the limit.
+    /// Updates the endpoints from a Service's pods. Returns the number of pods if it has just
+    /// exceeded the limit.
     pub(super) fn observe(&mut self, pods: Arc<ServicePods>, now: Instant) -> Option<usize> {
         let used = self
             .endpoints
@@ -96,7 +97,8 @@ impl PodSource {
         }
     }
 
-    /// Converts a pod to an endpoint. Its host is the Service's DNS name, which is what certificates of pods have.
+    /// Converts a pod to an endpoint. Its host is the Service's DNS name, which is what
+    /// certificates of pods have.
     fn endpoint(&self, pod: FoundPod) -> LocatedEndpoint {
         let PodEndpoints {
             service,

@@ -51,7 +51,8 @@ impl ResolverFixture {
         self.epoch + Duration::from_secs_f64(seconds)
     }
 
-    /// Runs everything that is due by then. Chance is always 0, so responses are valid for their whole time to live.
+    /// Runs everything that is due by then. Chance is always 0, so responses are valid for their
+    /// whole time to live.
     fn wake(&mut self, seconds: f64) {
         let until = self.at(seconds);
         while let Some(due) = self.resolver.deadline().filter(|due| *due <= until) {
@@ -327,8 +328,9 @@ fn outcome() -> impl Strategy<Value = (usize, DnsResponse)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(input_size(32, 256)))]
 
-    /// For any responses, there is always another query to come, and every configured endpoint is in the list, by its
-    /// addresses or by its name. [`ResolverFixture::apply`] compares the effects with the list.
+    /// For any responses, there is always another query to come, and every configured endpoint is
+    /// in the list, by its addresses or by its name. [`ResolverFixture::apply`] compares the
+    /// effects with the list.
     #[test]
     fn a_configured_endpoint_never_disappears(
         steps in prop::collection::vec((outcome(), 0..60_000u64), 1..60),
@@ -366,8 +368,8 @@ proptest! {
         }
     }
 
-    /// At any moment, a new instance continues with the same endpoints, and keeps them if all queries fail from then
-    /// on.
+    /// At any moment, a new instance continues with the same endpoints, and keeps them if all
+    /// queries fail from then on.
     #[test]
     fn a_new_instance_has_the_same_endpoints(
         steps in prop::collection::vec((outcome(), any::<bool>(), 0..60_000u64), 1..40),

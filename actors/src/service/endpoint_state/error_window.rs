@@ -1,14 +1,15 @@
-//! Counts an endpoint's requests and failures within a time window for the circuit breaker, packed into one 64-bit word.
+//! Counts an endpoint's requests and failures within a time window for the circuit breaker, packed
+//! into one 64-bit word.
 //!
-//! Windows do not slide: each begins with the first outcome after the previous one has ended. Failures on both sides of
-//! a boundary are therefore judged separately. At worst this delays the opening of the breaker by the least number of
-//! requests that it needs.
+//! Windows do not slide: each begins with the first outcome after the previous one has ended.
+//! Failures on both sides of a boundary are therefore judged separately. At worst this delays the
+//! opening of the breaker by the least number of requests that it needs.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct ErrorWindow(pub(super) u64);
 
-/// The number of bits that hold the start of the circuit breaker's error ratio window, in units of 64 ms. It wraps around after twelve
-/// days.
+/// The number of bits that hold the start of the circuit breaker's error ratio window, in units of
+/// 64 ms. It wraps around after twelve days.
 const STAMP_BITS: u32 = 24;
 const COUNT_BITS: u32 = 20;
 const COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;
@@ -22,13 +23,14 @@ impl ErrorWindow {
         (self.0 & COUNT_MAX) as u32
     }
 
-    /// Removes one successful request from the circuit breaker's counts; `None` if the time window has none.
+    /// Removes one successful request from the circuit breaker's counts; `None` if the time window
+    /// has none.
     pub(super) fn without_success(self) -> Option<Self> {
         (self.total() > self.failed()).then(|| Self(self.0 - (1 << COUNT_BITS)))
     }
 
-    /// Counts an outcome at `now`, in milliseconds, for windows of `length` milliseconds. When the counter is full,
-    /// both counts are halved, which keeps their ratio.
+    /// Counts an outcome at `now`, in milliseconds, for windows of `length` milliseconds. When the
+    /// counter is full, both counts are halved, which keeps their ratio.
     pub(super) fn with_outcome(self, failed: bool, now: u32, length: u32) -> Self {
         let tick = now >> 6 & ((1 << STAMP_BITS) - 1);
         let started = (self.0 >> (2 * COUNT_BITS)) as u32;
@@ -51,7 +53,8 @@ impl ErrorWindow {
 mod tests {
     use super::*;
 
-    /// Each event is `at.` for a success or `at!` for a failure. Expected is `failed/total` after each.
+    /// Each event is `at.` for a success or `at!` for a failure. Expected is `failed/total` after
+    /// each.
     fn check(length: u32, events: &str, expected: &str) {
         let mut window = ErrorWindow::default();
         let shown: Vec<String> = events

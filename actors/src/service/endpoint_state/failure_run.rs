@@ -1,10 +1,11 @@
-//! Counts an endpoint's consecutive failures by the kinds that Envoy's outlier detection distinguishes, packed into one 64-bit word.
+//! Counts an endpoint's consecutive failures by the kinds that Envoy's outlier detection
+//! distinguishes, packed into one 64-bit word.
 
 use crate::service::verdict::{EndpointFailure, GrpcFailure, VerdictReason};
 use config::OutlierPolicy;
 
-/// An endpoint's consecutive failures by kind, as four saturating counters of 16 bits. All are zero if the last request succeeded, or if
-/// there was none.
+/// An endpoint's consecutive failures by kind, as four saturating counters of 16 bits. All are zero
+/// if the last request succeeded, or if there was none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(in crate::service) struct FailureRun(pub(super) u64);
 
@@ -38,8 +39,9 @@ impl FailureRun {
         Self(self.0 & !(0xffff << counter))
     }
 
-    /// Returns the consecutive failure counts with `failure` added. Any reply ends a run of failed connections, timeouts and resets. Of the
-    /// replies, only 502, 503, 504 and gRPC's `UNAVAILABLE` continue a run of gateway failures.
+    /// Returns the consecutive failure counts with `failure` added. Any reply ends a run of failed
+    /// connections, timeouts and resets. Of the replies, only 502, 503, 504 and gRPC's
+    /// `UNAVAILABLE` continue a run of gateway failures.
     pub(in crate::service) fn with_failure(self, failure: EndpointFailure) -> Self {
         let run = self.incremented(SERVER_ERRORS);
         match failure {
@@ -60,7 +62,8 @@ impl FailureRun {
         }
     }
 
-    /// Returns the most specific kind of consecutive failures whose count has reached its threshold for ejection.
+    /// Returns the most specific kind of consecutive failures whose count has reached its threshold
+    /// for ejection.
     pub(in crate::service) fn reached_threshold(
         self,
         policy: &OutlierPolicy,
@@ -97,8 +100,8 @@ mod tests {
     use super::*;
     use crate::service::breaker::tests::outlier;
 
-    /// `5` is status 500, `g` is 503, `c`, `t` and `r` are a failed connection, a timeout and a reset. Expected is the
-    /// threshold that the run has reached.
+    /// `5` is status 500, `g` is 503, `c`, `t` and `r` are a failed connection, a timeout and a
+    /// reset. Expected is the threshold that the run has reached.
     fn check(failures: &str, expected: Option<(VerdictReason, bool)>) {
         let run = failures
             .chars()

@@ -12,26 +12,30 @@ use std::{
 
 /// The least latency that a failed request counts as for load balancing.
 const FAILURE_MIN: Duration = Duration::from_millis(10);
-/// The cap up to which each failed request doubles an endpoint's average latency. A request that took longer counts with its real time.
+/// The cap up to which each failed request doubles an endpoint's average latency. A request that
+/// took longer counts with its real time.
 const FAILURE_MAX: Duration = Duration::from_secs(10);
 
-/// A request in flight to an endpoint. It ends when it is dropped. A request that is dropped without an outcome,
-/// because its caller has gone, counts neither for the endpoint nor against it.
+/// A request in flight to an endpoint. It ends when it is dropped. A request that is dropped
+/// without an outcome, because its caller has gone, counts neither for the endpoint nor against it.
 #[derive(Debug)]
 pub struct InFlightRequest {
     pub(super) load: Arc<EndpointState>,
     pub(super) started_at: Instant,
-    /// Whether the request was sent to find out if an endpoint whose last request failed still fails.
+    /// Whether the request was sent to find out if an endpoint whose last request failed still
+    /// fails.
     pub(super) recheck: bool,
-    /// The round of the half-open test that the request belongs to; zero if there is none, or if its outcome has been
-    /// counted.
+    /// The round of the half-open test that the request belongs to; zero if there is none, or if
+    /// its outcome has been counted.
     pub(super) trial_round: AtomicU32,
-    /// The endpoint's packed consecutive failure counts that this request's success has reset, plus one; zero if it has not succeeded.
+    /// The endpoint's packed consecutive failure counts that this request's success has reset, plus
+    /// one; zero if it has not succeeded.
     pub(super) ended_run: AtomicU64,
 }
 
 impl EndpointFailure {
-    /// Whether a status is a failure of the server. Any caller can provoke 501 and 505, by an unknown method or version.
+    /// Whether a status is a failure of the server. Any caller can provoke 501 and 505, by an
+    /// unknown method or version.
     #[inline]
     pub fn is_status(status: u16) -> bool {
         status >= 500 && status != 501 && status != 505
@@ -65,8 +69,9 @@ impl InFlightRequest {
         load.count_for_error_ratio(false, now);
     }
 
-    /// Counts a failure: no connection, no reply in time, a reset, or a status that blames the endpoint. Revokes an
-    /// earlier success of the same request, if the reply breaks off after its head or ends with such a status.
+    /// Counts a failure: no connection, no reply in time, a reset, or a status that blames the
+    /// endpoint. Revokes an earlier success of the same request, if the reply breaks off after its
+    /// head or ends with such a status.
     #[cold]
     pub fn record_failure(&self, failure: EndpointFailure, now: Instant) {
         let load = &*self.load;
@@ -148,8 +153,9 @@ impl InFlightRequest {
         load.count_for_error_ratio(true, now);
     }
 
-    /// Counts a request that was given up before its reply, for a reason that is not the endpoint's. The reply would have taken at least
-    /// this long. Otherwise an endpoint that hangs would keep its low latency, and be preferred. At a silent endpoint it is a failure.
+    /// Counts a request that was given up before its reply, for a reason that is not the
+    /// endpoint's. The reply would have taken at least this long. Otherwise an endpoint that hangs
+    /// would keep its low latency, and be preferred. At a silent endpoint it is a failure.
     #[cold]
     pub fn record_abandoned(&self, now: Instant) {
         if self.load.is_silent() {
@@ -161,7 +167,8 @@ impl InFlightRequest {
         }
     }
 
-    /// Whether the request tests if a failing endpoint has recovered. A failure of such a request should not reach the client.
+    /// Whether the request tests if a failing endpoint has recovered. A failure of such a request
+    /// should not reach the client.
     pub fn is_trial(&self) -> bool {
         self.recheck || self.trial_round.load(Relaxed) != 0
     }
@@ -170,8 +177,8 @@ impl InFlightRequest {
         &self.load
     }
 
-    /// Counts a successful trial request. Once the endpoint is back in rotation, its latency average restarts without the penalties for its
-    /// failures.
+    /// Counts a successful trial request. Once the endpoint is back in rotation, its latency
+    /// average restarts without the penalties for its failures.
     #[cold]
     fn record_trial_success(&self, latency: f32, now: Instant) {
         let load = &*self.load;
@@ -190,8 +197,8 @@ impl InFlightRequest {
         }
     }
 
-    /// Returns the round of half-open trials that this request belongs to, if any. Only the first call does, so that the outcome is counted
-    /// once.
+    /// Returns the round of half-open trials that this request belongs to, if any. Only the first
+    /// call does, so that the outcome is counted once.
     fn take_trial_round(&self) -> Option<u32> {
         match self.trial_round.load(Relaxed) {
             0 => None,
@@ -206,7 +213,8 @@ impl InFlightRequest {
 impl Drop for InFlightRequest {
     fn drop(&mut self) {
         self.load.hot.in_flight.fetch_sub(1, Relaxed);
-        // Without the current time, the round's own time is used. The state ignores it if another round has begun.
+        // Without the current time, the round's own time is used. The state ignores it if another
+        // round has begun.
         if let Some(round) = self.take_trial_round() {
             self.load
                 .change(EjectionBound::None, |state| state.abandoned(round, round));

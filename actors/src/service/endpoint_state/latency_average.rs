@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-/// The time constant of an endpoint's average latency: in this time the weight of earlier samples falls to 1/e.
+/// The time constant of an endpoint's average latency: in this time the weight of earlier samples
+/// falls to 1/e.
 const DECAY: Duration = Duration::from_secs(10);
 
-/// How many milliseconds a request's timestamp may lie before that of the latency average's last sample. A larger difference means that the
-/// timestamp has wrapped around.
+/// How many milliseconds a request's timestamp may lie before that of the latency average's last
+/// sample. A larger difference means that the timestamp has wrapped around.
 const LAG_MAX: u32 = 60_000;
 
-/// An endpoint's moving average latency in nanoseconds, and the time of its last sample in milliseconds, packed into one word. The time
-/// counts from a fixed instant and wraps around after 49 days; an old average may then be used once more.
+/// An endpoint's moving average latency in nanoseconds, and the time of its last sample in
+/// milliseconds, packed into one word. The time counts from a fixed instant and wraps around after
+/// 49 days; an old average may then be used once more.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct LatencyAverage {
     pub(super) nanos: f32,
@@ -29,18 +31,21 @@ impl LatencyAverage {
         u64::from(self.nanos.to_bits()) << 32 | u64::from(self.stamp)
     }
 
-    /// Creates a latency average from a single sample of `nanos` nanoseconds, taken at the millisecond timestamp `stamp`.
+    /// Creates a latency average from a single sample of `nanos` nanoseconds, taken at the
+    /// millisecond timestamp `stamp`.
     pub(super) fn of(nanos: f32, stamp: u32) -> Self {
         Self { nanos, stamp }
     }
 
-    /// Returns the milliseconds from the last latency sample to the timestamp `stamp`; `None` unless `stamp` is later than that sample.
+    /// Returns the milliseconds from the last latency sample to the timestamp `stamp`; `None`
+    /// unless `stamp` is later than that sample.
     fn passed(self, stamp: u32) -> Option<u32> {
         let passed = stamp.wrapping_sub(self.stamp);
         (1..=u32::MAX - LAG_MAX).contains(&passed).then_some(passed)
     }
 
-    /// Returns the decayed weight of the earlier latency samples at the timestamp `stamp`: 1 if `stamp` is older than the last sample.
+    /// Returns the decayed weight of the earlier latency samples at the timestamp `stamp`: 1 if
+    /// `stamp` is older than the last sample.
     fn weight(self, stamp: u32) -> f32 {
         self.passed(stamp).map_or(1.0, |passed| {
             (-(passed as f32) / DECAY.as_millis() as f32).exp()

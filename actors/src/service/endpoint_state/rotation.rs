@@ -1,11 +1,15 @@
-//! Whether an endpoint is in rotation, packed into one 64-bit word that requests read and any thread may replace.
+//! Whether an endpoint is in rotation, packed into one 64-bit word that requests read and any
+//! thread may replace.
 //!
-//! An endpoint that is out of rotation has a time at which it comes back. From that instant the same word means half-open, without any
-//! action: a limited number of requests may test the endpoint, and each of them reserves a slot in the word. The time also identifies the
-//! round of tests, so that late outcomes of an earlier round change nothing. Flags are set and cleared separately: drained by an operator,
-//! unhealthy by probes, withdrawn by the configuration, and removed from the service.
+//! An endpoint that is out of rotation has a time at which it comes back. From that instant the
+//! same word means half-open, without any action: a limited number of requests may test the
+//! endpoint, and each of them reserves a slot in the word. The time also identifies the round of
+//! tests, so that late outcomes of an earlier round change nothing. Flags are set and cleared
+//! separately: drained by an operator, unhealthy by probes, withdrawn by the configuration, and
+//! removed from the service.
 //!
-//! All functions here calculate the next word from the current one; [`EndpointState`](super::EndpointState) stores it.
+//! All functions here calculate the next word from the current one;
+//! [`EndpointState`](super::EndpointState) stores it.
 
 use crate::service::verdict::VerdictReason;
 
@@ -36,8 +40,8 @@ pub(super) enum RotationFlag {
     Retired,
 }
 
-/// The longest that an endpoint is taken out of rotation, in milliseconds. Timestamps wrap around after 49 days, so one further ahead than
-/// this is in the past.
+/// The longest that an endpoint is taken out of rotation, in milliseconds. Timestamps wrap around
+/// after 49 days, so one further ahead than this is in the past.
 const OUT_MAX: u32 = 4_000_000;
 
 /// The most ejections in a row that are counted.
@@ -75,8 +79,8 @@ const PASSED: BitField = BitField { shift: 11, bits: 6 };
 const TIMES: BitField = BitField { shift: 17, bits: 7 };
 const WHY: BitField = BitField { shift: 24, bits: 4 };
 const WITHDRAWN: BitField = BitField { shift: 28, bits: 1 };
-/// The bits that hold when the endpoint's time out of rotation ends or, if it is in rotation, when it came back. In milliseconds since the
-/// epoch.
+/// The bits that hold when the endpoint's time out of rotation ends or, if it is in rotation, when
+/// it came back. In milliseconds since the epoch.
 const STAMP: BitField = BitField {
     shift: 32,
     bits: 32,
@@ -90,8 +94,8 @@ impl RotationState {
         self.0 & NOT_FREE == 0
     }
 
-    /// Whether the endpoint counts against the maximum number of endpoints out of rotation. Draining and removed endpoints do not, because
-    /// that maximum is calculated without them.
+    /// Whether the endpoint counts against the maximum number of endpoints out of rotation.
+    /// Draining and removed endpoints do not, because that maximum is calculated without them.
     pub(super) fn is_counted(self) -> bool {
         self.0 & (UNHEALTHY.mask() | OUT.mask()) != 0
             && self.0 & (DRAINING.mask() | WITHDRAWN.mask() | RETIRED.mask()) == 0
@@ -114,13 +118,14 @@ impl RotationState {
         }
     }
 
-    /// Whether the balancer prefers the endpoint: it is in rotation, or half-open with room for another of its `half_open` trial requests.
+    /// Whether the balancer prefers the endpoint: it is in rotation, or half-open with room for
+    /// another of its `half_open` trial requests.
     pub(super) fn is_eligible(self, now: u32, half_open: u32) -> bool {
         self.is_serving(now) && (self.phase(now) == RotationPhase::In || self.has_room(half_open))
     }
 
-    /// Whether the endpoint is neither draining, unhealthy nor out of rotation. A half-open one counts, even without room for a trial
-    /// request.
+    /// Whether the endpoint is neither draining, unhealthy nor out of rotation. A half-open one
+    /// counts, even without room for a trial request.
     pub(super) fn is_serving(self, now: u32) -> bool {
         !self.has(RotationFlag::Draining)
             && !self.has(RotationFlag::Unhealthy)
@@ -135,7 +140,8 @@ impl RotationState {
         STAMP.of(self.0)
     }
 
-    /// Returns the endpoint's number of consecutive ejections. It falls by one for every `forget` milliseconds back in rotation.
+    /// Returns the endpoint's number of consecutive ejections. It falls by one for every `forget`
+    /// milliseconds back in rotation.
     pub(super) fn times(self, now: u32, forget: u32) -> u32 {
         let times = TIMES.of(self.0);
         if OUT.of(self.0) != 0 {
@@ -144,7 +150,8 @@ impl RotationState {
         times.saturating_sub(now.wrapping_sub(self.stamp()) / forget.max(1))
     }
 
-    /// Takes the endpoint out of rotation. `length` maps its ejections in a row to milliseconds. `None` if it is already out.
+    /// Takes the endpoint out of rotation. `length` maps its ejections in a row to milliseconds.
+    /// `None` if it is already out.
     pub(super) fn taken_out(
         self,
         out: OutOfRotation,
@@ -166,26 +173,30 @@ impl RotationState {
         Self(ADMITTED.put(PASSED.put(word, 0), 0)).with_stamp(now.wrapping_add(length.min(OUT_MAX)))
     }
 
-    /// Sets the state's timestamp, to at least 1. The timestamp also identifies a round of half-open trial requests, where zero means none.
+    /// Sets the state's timestamp, to at least 1. The timestamp also identifies a round of
+    /// half-open trial requests, where zero means none.
     fn with_stamp(self, stamp: u32) -> Self {
         Self(STAMP.put(self.0, u64::from(stamp.max(1))))
     }
 
-    /// Returns the state with one more trial request admitted; `None` unless the endpoint is half-open and has room for one.
+    /// Returns the state with one more trial request admitted; `None` unless the endpoint is
+    /// half-open and has room for one.
     pub(super) fn with_trial(self, now: u32, half_open: u32) -> Option<Self> {
         let room =
             matches!(self.phase(now), RotationPhase::HalfOpen(_)) && self.has_room(half_open);
         room.then(|| Self(ADMITTED.put(self.0, u64::from(ADMITTED.of(self.0)) + 1)))
     }
 
-    /// Whether a half-open endpoint may admit another trial request, of at most `half_open`. It also may if all admitted ones have
-    /// succeeded: a reload has then lowered `half_open` meanwhile, and the next success brings the endpoint back.
+    /// Whether a half-open endpoint may admit another trial request, of at most `half_open`. It
+    /// also may if all admitted ones have succeeded: a reload has then lowered `half_open`
+    /// meanwhile, and the next success brings the endpoint back.
     fn has_room(self, half_open: u32) -> bool {
         let admitted = ADMITTED.of(self.0);
         admitted < half_open || admitted == PASSED.of(self.0)
     }
 
-    /// Counts a successful trial request to a half-open endpoint in `round`. The last one needed puts the endpoint back into rotation.
+    /// Counts a successful trial request to a half-open endpoint in `round`. The last one needed
+    /// puts the endpoint back into rotation.
     pub(super) fn passed(self, round: u32, half_open: u32, now: u32) -> Option<Self> {
         let passed = PASSED.of(self.0) + 1;
         let next = if passed >= half_open {
@@ -196,7 +207,8 @@ impl RotationState {
         self.is_round(round, now).then_some(next)
     }
 
-    /// Counts a failed trial request to a half-open endpoint in `round`, which takes the endpoint out of rotation again.
+    /// Counts a failed trial request to a half-open endpoint in `round`, which takes the endpoint
+    /// out of rotation again.
     pub(super) fn failed(
         self,
         round: u32,
@@ -256,9 +268,10 @@ mod tests {
 
     const HALF_OPEN: u32 = 2;
 
-    /// Applies events to one state. Each is `at event`: `e` ejects, `t` starts a test, `p`, `f` and `g` are a success,
-    /// a failure and a missing outcome in the current round, `r` ends the ejection early, `look` does nothing. Expected
-    /// after each: `in`, `out END`, `half TESTS`, or `-` if nothing changed.
+    /// Applies events to one state. Each is `at event`: `e` ejects, `t` starts a test, `p`, `f` and
+    /// `g` are a success, a failure and a missing outcome in the current round, `r` ends the
+    /// ejection early, `look` does nothing. Expected after each: `in`, `out END`, `half TESTS`, or
+    /// `-` if nothing changed.
     fn check(events: &str, expected: &str) {
         let mut state = RotationState::default();
         let shown: Vec<String> = events

@@ -20,7 +20,8 @@ impl EndpointState {
         }
     }
 
-    /// Returns why the endpoint is draining, unhealthy or ejected, or why its breaker has opened; `None` if it is healthy.
+    /// Returns why the endpoint is draining, unhealthy or ejected, or why its breaker has opened;
+    /// `None` if it is healthy.
     pub fn verdict_reason(&self) -> Option<VerdictReason> {
         let state = self.rotation();
         match () {
@@ -30,7 +31,8 @@ impl EndpointState {
         }
     }
 
-    /// Returns how long the endpoint has had its status (healthy, ejected and so on), to within 64 ms; `None` if that never changed.
+    /// Returns how long the endpoint has had its status (healthy, ejected and so on), to within
+    /// 64 ms; `None` if that never changed.
     pub fn unchanged_for(&self, now: Instant) -> Option<Duration> {
         let (state, stamp) = (self.rotation(), self.stamp(now));
         let since = self.hot.since.load(Relaxed);
@@ -48,8 +50,8 @@ impl EndpointState {
         })
     }
 
-    /// How long the endpoint has been in rotation since it was last out or was added, to within 64 ms. `None` if it is
-    /// not in rotation, or always was. Slow start uses this.
+    /// How long the endpoint has been in rotation since it was last out or was added, to within
+    /// 64 ms. `None` if it is not in rotation, or always was. Slow start uses this.
     pub fn in_rotation_for(&self, now: Instant) -> Option<Duration> {
         let since = self.hot.since.load(Relaxed);
         let in_since = since > 0 && self.rotation().is_free();
@@ -80,7 +82,8 @@ impl EndpointState {
         self.is_draining() || self.rotation().has(RotationFlag::Withdrawn)
     }
 
-    /// Returns the time until the endpoint gets trial requests; `None` unless it is ejected or its breaker is open.
+    /// Returns the time until the endpoint gets trial requests; `None` unless it is ejected or its
+    /// breaker is open.
     pub fn out_for(&self, now: Instant) -> Option<Duration> {
         let (state, stamp) = (self.rotation(), self.stamp(now));
         match state.phase(stamp) {

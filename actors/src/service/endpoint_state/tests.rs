@@ -14,8 +14,8 @@ pub(crate) fn epoch() -> Instant {
     Instant::now()
 }
 
-/// Each event is `at latency` in milliseconds, with `!` for a failure and `-` for no request. Expected is the average
-/// after each, in milliseconds.
+/// Each event is `at latency` in milliseconds, with `!` for a failure and `-` for no request.
+/// Expected is the average after each, in milliseconds.
 fn check(events: &str, expected: &str) {
     let epoch = epoch();
     let load = Arc::new(EndpointState::new(epoch));
@@ -173,8 +173,8 @@ impl LoadFixture {
         self.start + Duration::from_millis(millis)
     }
 
-    /// Sends requests that end at once: `.` succeeds, `5` and `g` get the status 500 and 503, `c`, `t` and `r` are a
-    /// failed connection, a timeout and a reset.
+    /// Sends requests that end at once: `.` succeeds, `5` and `g` get the status 500 and 503, `c`,
+    /// `t` and `r` are a failed connection, a timeout and a reset.
     fn send(&self, endpoint: usize, outcomes: &str, millis: u64) {
         let now = self.at(millis);
         for outcome in outcomes.chars() {

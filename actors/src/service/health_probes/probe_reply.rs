@@ -10,8 +10,8 @@ pub enum ProbeReply<'a> {
     Connected,
     /// A response with the first 64 KiB of its body.
     Http { status: u16, body: &'a [u8] },
-    /// The result of `grpc.health.v1.Health/Check`: the status of the call and, if that is 0, the number of the serving
-    /// status.
+    /// The result of `grpc.health.v1.Health/Check`: the status of the call and, if that is 0, the
+    /// number of the serving status.
     Grpc { status: u32, serving: u32 },
 }
 

@@ -30,8 +30,8 @@ fn probe(health: &mut EndpointHealth, passed: bool) -> Option<HealthChange> {
     )
 }
 
-/// `.` is a probe that passes and `x` one that fails. Expected is the verdict after each: `+` for healthy, `-` for
-/// unhealthy.
+/// `.` is a probe that passes and `x` one that fails. Expected is the verdict after each: `+` for
+/// healthy, `-` for unhealthy.
 #[track_caller]
 fn check(outcomes: &str, expected: &str) {
     let mut health = EndpointHealth::new(policy(), true, EVEN, epoch());

@@ -43,7 +43,8 @@ impl OutlierFixture {
         self.start + Duration::from_secs(seconds)
     }
 
-    /// Sends `requests`, of which `failures` fail, spread evenly so that no run of failures ejects the endpoint.
+    /// Sends `requests`, of which `failures` fail, spread evenly so that no run of failures ejects
+    /// the endpoint.
     fn send(&self, endpoint: usize, requests: u32, failures: u32, now: Instant) {
         for request in 0..requests {
             let fails = u64::from(request + 1) * u64::from(failures) / u64::from(requests)
@@ -70,7 +71,8 @@ fn statistical() -> OutlierPolicy {
     }
 }
 
-/// `failures` among a hundred requests of each endpoint. Expected are the endpoints ejected at the end of the interval.
+/// `failures` among a hundred requests of each endpoint. Expected are the endpoints ejected at the
+/// end of the interval.
 #[track_caller]
 fn check(policy: &OutlierPolicy, failures: &[u32], expected: &[usize]) {
     let mut service = OutlierFixture::new(policy, failures.len());

@@ -3,8 +3,9 @@ use crate::service::endpoint_state::tests::epoch;
 use serde_json::json;
 use std::time::Duration;
 
-/// A slice from a short text: its name, its family, its ports, and its pods with their conditions. A pod is `ready`, `ending`, `failing` (ends
-/// and does not serve any more), `starting`, or `silent` about its conditions.
+/// A slice from a short text: its name, its family, its ports, and its pods with their conditions.
+/// A pod is `ready`, `ending`, `failing` (ends and does not serve any more), `starting`, or
+/// `silent` about its conditions.
 pub(crate) fn slice(name: &str, family: &str, ports: &str, pods: &str) -> EndpointSlice {
     EndpointSlice::read(&written(name, family, ports, pods)).expect("a slice with addresses")
 }
@@ -54,7 +55,8 @@ pub(crate) fn pods(slices: impl IntoIterator<Item = EndpointSlice>) -> ServicePo
     pods
 }
 
-/// Formats the pods' addresses, with `-` before those of terminating pods, or the reason why there are none.
+/// Formats the pods' addresses, with `-` before those of terminating pods, or the reason why there
+/// are none.
 fn shown(pods: &ServicePods, port: &KubernetesServicePort, family: AddressFamily) -> String {
     let shown = |pod: &FoundPod| format!("{}{}", if pod.is_ending { "-" } else { "" }, pod.address);
     match pods.find(port, family, &HashSet::new()) {

@@ -1,15 +1,17 @@
-//! Groups the revisions of configuration documents that are not merged yet into units, each of which is served whole or not at all.
+//! Groups the revisions of configuration documents that are not merged yet into units, each of
+//! which is served whole or not at all.
 
 use super::super::{BlobId, ChangeSet, DocumentList, Head};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Document revisions that are served together or not at all: those of a change set, with the later ones that have replaced some of them;
-/// or a single revision.
+/// Document revisions that are served together or not at all: those of a change set, with the later
+/// ones that have replaced some of them; or a single revision.
 pub(super) type Unit = Vec<Arc<Head>>;
 
-/// Groups document revisions into units that are served whole. Returns the units that may be served, the earliest first, and those that
-/// would leave a change set served in part, each with the reason. `heads` has at most one change for each document, and `sets` has all sets
-/// that these name.
+/// Groups document revisions into units that are served whole. Returns the units that may be
+/// served, the earliest first, and those that would leave a change set served in part, each with
+/// the reason. `heads` has at most one change for each document, and `sets` has all sets that these
+/// name.
 pub(super) fn of(
     heads: Vec<Arc<Head>>,
     sets: &BTreeMap<BlobId, ChangeSet>,
@@ -79,8 +81,9 @@ pub(super) fn of(
     (waiting, refused)
 }
 
-/// Returns the reason to refuse the document revision `head`, if it would undo part of an atomic change of several documents: it replaces a
-/// served revision of such a change, and its author did not know that revision.
+/// Returns the reason to refuse the document revision `head`, if it would undo part of an atomic
+/// change of several documents: it replaces a served revision of such a change, and its author did
+/// not know that revision.
 fn breaks_served_set(head: &Head, list: &DocumentList) -> Option<String> {
     let revision = &head.revision;
     let served = list

@@ -9,8 +9,8 @@ fn id(name: &str) -> IncarnationId {
     }
 }
 
-/// The operations that a member's chitchat would write, one for each word: `@name` a member, `key=value#version` a
-/// change, `#version` a version without changes.
+/// The operations that a member's chitchat would write, one for each word: `@name` a member,
+/// `key=value#version` a change, `#version` a version without changes.
 fn raw(words: &str) -> Vec<u8> {
     let mut raw = Vec::new();
     let text = |raw: &mut Vec<u8>, text: &str| {
@@ -131,7 +131,8 @@ fn a_change_belongs_to_a_member_and_a_member_comes_once() {
 
 #[test]
 fn a_delta_that_is_too_long_is_read_up_to_the_bound() {
-    // A similar delta of 2,977 blocks with 65,535 bytes each would fit into a datagram and unpack to 195 MB.
+    // A similar delta of 2,977 blocks with 65,535 bytes each would fit into a datagram and unpack
+    // to 195 MB.
     let member = raw("@a");
     let change = raw(&format!("k={}#1", "v".repeat(4_000)));
     let mut bytes = member.clone();

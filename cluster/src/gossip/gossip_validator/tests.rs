@@ -109,7 +109,8 @@ fn a_packed_message_is_restored_by_the_receiver() {
     let wire = one
         .pack(&message, GossipRecipient::Member(id("b", 1).address), now)
         .expect("it is sent");
-    // The sender has known `c` for long and the receiver has not, so it is sent in short form and ignored.
+    // The sender has known `c` for long and the receiver has not, so it is sent in short form and
+    // ignored.
     let heard = other.validate(&wire, now).expect("it is read");
     assert_eq!(digest(&heard), ["a 1 11 3", "b 1 20 4"]);
     // The reply shows that `c` is missing, so the next message names it in full.

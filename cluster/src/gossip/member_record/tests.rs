@@ -1,7 +1,8 @@
 use super::*;
 use proptest::prelude::*;
 
-/// Builds a member record from the words of `text`: incarnation, version, heartbeat, `a` (alive) or `g` (gone), and the state.
+/// Builds a member record from the words of `text`: incarnation, version, heartbeat, `a` (alive) or
+/// `g` (gone), and the state.
 fn record(text: &str) -> MemberRecord {
     let mut words = text.split(' ');
     let mut number = || {

@@ -1,7 +1,8 @@
 use super::*;
 use proptest::prelude::*;
 
-/// The state of a member that has published these keys, each as `key=value`, or `key!` if it was deleted.
+/// The state of a member that has published these keys, each as `key=value`, or `key!` if it was
+/// deleted.
 fn published(words: &[&str]) -> PublishedState {
     let mut published = PublishedState::default();
     for word in words {

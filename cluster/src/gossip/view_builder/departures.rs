@@ -1,4 +1,5 @@
-//! Handles members that announce that they are leaving the cluster, and members that an operator has removed from it.
+//! Handles members that announce that they are leaving the cluster, and members that an operator
+//! has removed from it.
 
 use super::{ENTRY_COUNT_BITS, LEFT_FOR, ViewBuilder};
 use crate::{
@@ -14,7 +15,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// If a member still sends heartbeats this long after a message on a link said that it leaves, the message is ignored.
+/// If a member still sends heartbeats this long after a message on a link said that it leaves, the
+/// message is ignored.
 pub(super) const DOUBTED_AFTER: Duration = Duration::from_secs(10);
 
 impl ViewBuilder {
@@ -30,7 +32,8 @@ impl ViewBuilder {
         }
     }
 
-    /// Drops announcements of leaving if the member still sends heartbeats: another process has sent them in its name.
+    /// Drops announcements of leaving if the member still sends heartbeats: another process has
+    /// sent them in its name.
     pub(super) fn drop_forged_leaves(&mut self, now: Instant) {
         let tables = [&self.region, &self.world];
         let unchanged_actions = |name: &Arc<str>| {
@@ -43,8 +46,8 @@ impl ViewBuilder {
             .retain(|name, (_, at)| now < *at + DOUBTED_AFTER || !unchanged_actions(name));
     }
 
-    /// Returns `info`, with the state [`MemberState::Left`] if the member has announced on its peer link that it leaves the cluster, but
-    /// gossip does not say so yet.
+    /// Returns `info`, with the state [`MemberState::Left`] if the member has announced on its peer
+    /// link that it leaves the cluster, but gossip does not say so yet.
     pub(super) fn with_announced_leave(
         &self,
         name: &str,
@@ -72,8 +75,8 @@ impl ViewBuilder {
         self.leaving_peers.get(&id.name).is_some_and(over)
     }
 
-    /// Removes a member or region from the cluster at an operator's request, for all its runs so far. Returns whether it was known and had
-    /// not been removed already.
+    /// Removes a member or region from the cluster at an operator's request, for all its runs so
+    /// far. Returns whether it was known and had not been removed already.
     pub(in crate::gossip) fn forget(&mut self, scope: &ForgetScope, now: Instant) -> bool {
         let generation = match scope {
             ForgetScope::Member(name) => {
@@ -88,8 +91,9 @@ impl ViewBuilder {
         generation.is_some_and(|generation| self.forget_up_to(scope, generation, now))
     }
 
-    /// Removes a member or region from the cluster at an operator's request, for all its runs up to the number `generation`. Returns
-    /// whether that was new. This node and its region are never removed.
+    /// Removes a member or region from the cluster at an operator's request, for all its runs up to
+    /// the number `generation`. Returns whether that was new. This node and its region are never
+    /// removed.
     pub(in crate::gossip) fn forget_up_to(
         &mut self,
         scope: &ForgetScope,
@@ -145,7 +149,8 @@ impl ViewBuilder {
         }
     }
 
-    /// Returns the member incarnations to stop gossiping about: those that have left, are superseded or forgotten, or have too many keys.
+    /// Returns the member incarnations to stop gossiping about: those that have left, are
+    /// superseded or forgotten, or have too many keys.
     pub(super) fn to_mute(&self, table: &RingTable, now: Instant) -> BTreeSet<IncarnationId> {
         let own = [self.region_id.as_ref(), self.world_id.as_ref()];
         let over = |id: &IncarnationId, status: &IncarnationStatus| {

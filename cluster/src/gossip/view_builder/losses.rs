@@ -1,8 +1,10 @@
-//! Decides which lost members of this region may still be serving on the other side of a network partition.
+//! Decides which lost members of this region may still be serving on the other side of a network
+//! partition.
 //!
-//! No node can tell a dead member from an unreachable one. But if most members are still heard after one was lost, this side is the
-//! majority and takes over. The lost member is then presumed dead, and does not count when the next one is lost: each majority is one of the
-//! previous majority. On a side without a majority, the lost members keep counting.
+//! No node can tell a dead member from an unreachable one. But if most members are still heard
+//! after one was lost, this side is the majority and takes over. The lost member is then presumed
+//! dead, and does not count when the next one is lost: each majority is one of the previous
+//! majority. On a side without a majority, the lost members keep counting.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +12,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Heartbeats that arrive this soon after a member was declared gone may have been sent before a partition began.
+/// Heartbeats that arrive this soon after a member was declared gone may have been sent before a
+/// partition began.
 const LATE_HEARTBEATS: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -20,8 +23,8 @@ pub(super) struct Losses {
 }
 
 impl Losses {
-    /// Takes the live members, this node included, each with the time of its last heartbeat, and the gone ones, each with the time at which
-    /// it was declared gone.
+    /// Takes the live members, this node included, each with the time of its last heartbeat, and
+    /// the gone ones, each with the time at which it was declared gone.
     pub(super) fn update(
         &mut self,
         alive: &BTreeMap<Arc<str>, Instant>,
@@ -51,8 +54,9 @@ impl Losses {
 mod tests {
     use super::*;
 
-    /// Plays steps that are ten seconds apart, and returns the gone members that count afterwards. In a step, a small letter is a member
-    /// that is heard, and a capital one is silent but not declared gone yet. All other members of earlier steps are gone, and so is `z`.
+    /// Plays steps that are ten seconds apart, and returns the gone members that count afterwards.
+    /// In a step, a small letter is a member that is heard, and a capital one is silent but not
+    /// declared gone yet. All other members of earlier steps are gone, and so is `z`.
     fn counted_after(steps: &[&str]) -> String {
         let mut now = Instant::now();
         let mut losses = Losses::default();

@@ -1,4 +1,5 @@
-//! Collects the gossip that this node receives about other regions, and records which members it comes from.
+//! Collects the gossip that this node receives about other regions, and records which members it
+//! comes from.
 
 use super::{IncarnationStatus, MemberRecord, RingTable, ViewBuilder};
 use crate::{health::ServiceHealth, topology};
@@ -8,8 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long the membership records gossiped by a region's dead representative stay in use, so that its successor has time to publish what
-/// only the dead one had published.
+/// How long the membership records gossiped by a region's dead representative stay in use, so that
+/// its successor has time to publish what only the dead one had published.
 const ECHO_FOR: Duration = Duration::from_secs(10);
 
 /// All nodes notice the death of a member within this time.
@@ -17,21 +18,24 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct OtherRegions {
-    /// The gossiped membership record of each member of another region, and the regional representative that it comes from.
+    /// The gossiped membership record of each member of another region, and the regional
+    /// representative that it comes from.
     pub(super) records: BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>,
-    /// The gossiped membership records that this node may relay into its region: those that it receives directly, and those that no other
-    /// representative of the region relays any more.
+    /// The gossiped membership records that this node may relay into its region: those that it
+    /// receives directly, and those that no other representative of the region relays any more.
     pub(super) to_pass_on: BTreeMap<Arc<str>, MemberRecord>,
-    /// Membership records of other regions that this region's other live representatives relay into it by gossip.
+    /// Membership records of other regions that this region's other live representatives relay into
+    /// it by gossip.
     pub(super) passed_on: BTreeMap<Arc<str>, MemberRecord>,
-    /// Membership records of this region that its other representatives publish in cross-region gossip, if these are also heard in the
-    /// region's own gossip.
+    /// Membership records of this region that its other representatives publish in cross-region
+    /// gossip, if these are also heard in the region's own gossip.
     pub(super) own_region_records: BTreeMap<Arc<str>, MemberRecord>,
-    /// Membership records of this region from representatives that are not heard in its own gossip group: they are on the other side of a
-    /// network partition.
+    /// Membership records of this region from representatives that are not heard in its own gossip
+    /// group: they are on the other side of a network partition.
     pub(super) partitioned_records: BTreeMap<Arc<str>, MemberRecord>,
-    /// Members of this region that are heard through other regions, but not in its own gossip group: the region is split. A representative
-    /// relays to its side of the partition what it learns about the other side in cross-region gossip.
+    /// Members of this region that are heard through other regions, but not in its own gossip
+    /// group: the region is split. A representative relays to its side of the partition what it
+    /// learns about the other side in cross-region gossip.
     pub(super) neighbours: BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>,
     /// The representatives of each other region that this node hears directly.
     pub(super) representatives: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
@@ -39,7 +43,8 @@ pub(super) struct OtherRegions {
     heard: BTreeSet<Arc<str>>,
     /// The regions that were reachable before this node rejoined its region's gossip group.
     resumed: BTreeSet<Arc<str>>,
-    /// The regions that members of this region hear in cross-region gossip, whether or not they relay membership records.
+    /// The regions that members of this region hear in cross-region gossip, whether or not they
+    /// relay membership records.
     noticed: BTreeSet<Arc<str>>,
     hears: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
     health: BTreeMap<Arc<str>, BTreeMap<Arc<str>, ServiceHealth>>,
@@ -143,8 +148,8 @@ impl OtherRegions {
         }
 
         let mut by_way_of = merge_records(&passing, |record| record.info.region != *own);
-        // Direct information about a region is better than what is passed on, above all about records that no longer
-        // exist.
+        // Direct information about a region is better than what is passed on, above all about
+        // records that no longer exist.
         let mut known = builder
             .view
             .regions
@@ -185,8 +190,8 @@ impl OtherRegions {
         heard
             .to_pass_on
             .retain(|_, record| !reachable_through_others(&record.info.region));
-        // Only now are records about this region added that others pass on into it: if this node passed them on again,
-        // they would circulate for ever.
+        // Only now are records about this region added that others pass on into it: if this node
+        // passed them on again, they would circulate for ever.
         for (id, status) in passing.iter().filter(|(_, status)| status.is_present()) {
             let of_ours =
                 status.published.records.iter().filter(|(name, record)| {
@@ -200,7 +205,8 @@ impl OtherRegions {
         heard
     }
 
-    /// Whether a member of the region fell silent in cross-region gossip so recently that others may not have noticed.
+    /// Whether a member of the region fell silent in cross-region gossip so recently that others
+    /// may not have noticed.
     fn just_lost(builder: &ViewBuilder, region: &Arc<str>, now: Instant) -> bool {
         let lost = |status: &IncarnationStatus| {
             !status.is_present() && status.quiet_for(now).max(status.over_for(now)) < NOTICED_WITHIN
@@ -234,7 +240,8 @@ impl OtherRegions {
             .collect()
     }
 
-    /// Returns the membership records that the representatives of other regions publish about their own regions in cross-region gossip.
+    /// Returns the membership records that the representatives of other regions publish about their
+    /// own regions in cross-region gossip.
     fn direct(builder: &ViewBuilder, now: Instant) -> BTreeMap<Arc<str>, (MemberRecord, Arc<str>)> {
         let mut by_region: BTreeMap<&Arc<str>, Vec<(&super::IncarnationId, &IncarnationStatus)>> =
             BTreeMap::new();
@@ -267,8 +274,9 @@ impl OtherRegions {
         records
     }
 
-    /// Returns the health of the services in each other region. It comes by gossip from the first of that region's representatives that
-    /// publishes it, or else from the first representative of this region that relays it.
+    /// Returns the health of the services in each other region. It comes by gossip from the first
+    /// of that region's representatives that publishes it, or else from the first representative of
+    /// this region that relays it.
     fn summaries(
         builder: &ViewBuilder,
         representatives: &BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
@@ -311,8 +319,9 @@ impl OtherRegions {
         summaries
     }
 
-    /// Whether this node knows the membership records that it has to relay: it hears a representative of every known region, or has been in
-    /// the cross-region gossip group for long enough.
+    /// Whether this node knows the membership records that it has to relay: it hears a
+    /// representative of every known region, or has been in the cross-region gossip group for long
+    /// enough.
     pub(super) fn is_settled(&self) -> bool {
         self.settled
     }
@@ -355,8 +364,8 @@ fn publishing(table: &RingTable, now: Instant) -> Vec<(&super::IncarnationId, &I
     )
 }
 
-/// Selects the members whose gossiped membership records are used: live ones, and dead ones for [`ECHO_FOR`] after they fell silent. If no
-/// member is alive, all are used.
+/// Selects the members whose gossiped membership records are used: live ones, and dead ones for
+/// [`ECHO_FOR`] after they fell silent. If no member is alive, all are used.
 fn select_used<'a>(
     mut publishing: Vec<(&'a super::IncarnationId, &'a IncarnationStatus)>,
     now: Instant,
@@ -369,9 +378,9 @@ fn select_used<'a>(
     publishing
 }
 
-/// Merges the membership records that these representatives have gossiped. If a live representative has a record of a member, that record
-/// decides whether the member is gone. It reflects current knowledge, unlike the last record of a dead representative, even if that has a
-/// later heartbeat.
+/// Merges the membership records that these representatives have gossiped. If a live representative
+/// has a record of a member, that record decides whether the member is gone. It reflects current
+/// knowledge, unlike the last record of a dead representative, even if that has a later heartbeat.
 fn merge_records(
     representatives: &[(&super::IncarnationId, &IncarnationStatus)],
     about: impl Fn(&MemberRecord) -> bool,

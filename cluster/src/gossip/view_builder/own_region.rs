@@ -18,16 +18,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// After a node has rejoined its region's gossip group, it keeps its previous view of the cluster for this time, until it has received
-/// current information.
+/// After a node has rejoined its region's gossip group, it keeps its previous view of the cluster
+/// for this time, until it has received current information.
 pub(super) const RESUMES_FOR: Duration = Duration::from_secs(8);
 
-/// How long after its start a node takes over from its neighbours that their side of a partition has no majority.
+/// How long after its start a node takes over from its neighbours that their side of a partition
+/// has no majority.
 const LEARNS_LOSSES_FOR: Duration = Duration::from_secs(30);
 
 impl ViewBuilder {
-    /// Updates the members of this region. For each name the newest live incarnation counts, or the newest if none is
-    /// alive.
+    /// Updates the members of this region. For each name the newest live incarnation counts, or the
+    /// newest if none is alive.
     pub(super) fn update_own_region(&mut self, other_regions: &OtherRegions, now: Instant) {
         self.early_forgotten.update(&self.region, now);
         let before = std::mem::take(&mut self.ours);
@@ -208,7 +209,8 @@ impl ViewBuilder {
                 losses.reported = losses.reported.max(status.published.cut_off_from.into());
             }
         }
-        // A member that comes back from a partition may still miss members that have long left. That must not cut off the others.
+        // A member that comes back from a partition may still miss members that have long left.
+        // That must not cut off the others.
         if self.has_own_history {
             losses.reported = losses.reported.min(self.view.losses.reported);
         }
@@ -224,8 +226,8 @@ impl ViewBuilder {
         })
     }
 
-    /// Adds members of this region that are only heard through other regions. They count as alive, so that this node dials them and they
-    /// are heard in the region's own gossip group again.
+    /// Adds members of this region that are only heard through other regions. They count as alive,
+    /// so that this node dials them and they are heard in the region's own gossip group again.
     fn meet_neighbours(
         &self,
         ours: &mut BTreeMap<Arc<str>, OwnRegionMember>,
@@ -288,16 +290,17 @@ impl ViewBuilder {
             .any(|(_, status)| status.live)
     }
 
-    /// Whether a member that is heard in cross-region gossip but not in this region's gossip is behind a partition of the region. A member
-    /// that has died is silent in both gossip groups, but is noticed later in the one with fewer heartbeats.
+    /// Whether a member that is heard in cross-region gossip but not in this region's gossip is
+    /// behind a partition of the region. A member that has died is silent in both gossip groups,
+    /// but is noticed later in the one with fewer heartbeats.
     pub(super) fn is_beyond(&self, id: &IncarnationId, status: &IncarnationStatus) -> bool {
         self.region
             .incarnations_of(&id.name)
             .all(|(_, lost)| status.outlives(lost))
     }
 
-    /// Whether this node has joined its region's gossip group so recently that its previous view of the cluster still applies where it has
-    /// no current information.
+    /// Whether this node has joined its region's gossip group so recently that its previous view of
+    /// the cluster still applies where it has no current information.
     pub(super) fn resumes(&self, now: Instant) -> bool {
         self.entered
             .is_some_and(|entered| now < entered + RESUMES_FOR)

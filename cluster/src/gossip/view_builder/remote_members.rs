@@ -1,4 +1,5 @@
-//! Decides which members of other regions stay in the view, from the reports that `other_regions.rs` has collected.
+//! Decides which members of other regions stay in the view, from the reports that
+//! `other_regions.rs` has collected.
 
 use super::{
     ENTRY_COUNT_BITS, GONE_MAX, LEFT_FOR, OtherRegionMember, ViewBuilder,
@@ -29,8 +30,8 @@ impl ViewBuilder {
                 },
             );
         }
-        // No generation goes back: if reports name an older process than before, their authors do not know the later
-        // one, which is gone.
+        // No generation goes back: if reports name an older process than before, their authors do
+        // not know the later one, which is gone.
         let generation = |other: &OtherRegionMember| other.record.incarnation >> ENTRY_COUNT_BITS;
         for (name, known) in &before {
             if let Some(other) = others

@@ -1,28 +1,36 @@
-//! Decides whether this node should be in the cross-region gossip group (the world ring), either as a representative of its region or
-//! because it has a link into a region that no other member hears.
+//! Decides whether this node should be in the cross-region gossip group (the world ring), either as
+//! a representative of its region or because it has a link into a region that no other member
+//! hears.
 //!
-//! There are no elections: each node computes the representatives from its own view. Views change often while a cluster
-//! starts or restarts, so a node waits a little before it enters the ring, and longer before it leaves it.
+//! There are no elections: each node computes the representatives from its own view. Views change
+//! often while a cluster starts or restarts, so a node waits a little before it enters the ring,
+//! and longer before it leaves it.
 
 use crate::stable_hash::stable_hash;
 use std::time::{Duration, Instant};
 
-/// How long a node has to be a representative of its region before it joins the cross-region gossip group.
+/// How long a node has to be a representative of its region before it joins the cross-region gossip
+/// group.
 pub(super) const ELECTED_FOR: Duration = Duration::from_secs(1);
-/// How long after it has ceased to represent its region a node leaves the cross-region gossip group.
+/// How long after it has ceased to represent its region a node leaves the cross-region gossip
+/// group.
 const UNELECTED_FOR: Duration = Duration::from_secs(5);
 
-/// A node that joined the cross-region gossip group because of a peer link into an unknown region stays for this time after that region is
-/// heard. By then the representatives of both regions have links of their own.
+/// A node that joined the cross-region gossip group because of a peer link into an unknown region
+/// stays for this time after that region is heard. By then the representatives of both regions have
+/// links of their own.
 pub(super) const BRIDGES_FOR: Duration = Duration::from_secs(20);
 
-/// A node with a peer link into an unknown region waits before it joins the cross-region gossip group, to see whether another node does.
-/// The wait differs between nodes, and is at most this time multiplied by the number of members of the region.
+/// A node with a peer link into an unknown region waits before it joins the cross-region gossip
+/// group, to see whether another node does. The wait differs between nodes, and is at most this
+/// time multiplied by the number of members of the region.
 const TURN_STEP: Duration = Duration::from_millis(250);
-/// The cap on the staggered wait before joining the cross-region gossip group, however many members the region has.
+/// The cap on the staggered wait before joining the cross-region gossip group, however many members
+/// the region has.
 const TURN_MOST: Duration = Duration::from_secs(6);
 
-/// After this time in the cross-region gossip group, a node assumes that it has received all membership records that it has to relay.
+/// After this time in the cross-region gossip group, a node assumes that it has received all
+/// membership records that it has to relay.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
 /// How long a node announces that it leaves the cross-region gossip group (the world ring).
@@ -32,14 +40,16 @@ pub(super) const GOODBYE_FOR: Duration = Duration::from_millis(1_500);
 pub(super) struct RepresentativeRole {
     elected_since: Option<Instant>,
     unelected_since: Option<Instant>,
-    /// Since when this node has had a peer link into an unknown region. `bridged` is the last time that such a link was old enough to
-    /// justify being in the cross-region gossip group.
+    /// Since when this node has had a peer link into an unknown region. `bridged` is the last time
+    /// that such a link was old enough to justify being in the cross-region gossip group.
     bridges_since: Option<Instant>,
     bridged: Option<Instant>,
     entered: Option<Instant>,
-    /// Whether this node knows all membership records that it has to relay to other nodes by gossip.
+    /// Whether this node knows all membership records that it has to relay to other nodes by
+    /// gossip.
     settled: bool,
-    /// This node's last rank among the representatives of its region while it was in the cross-region gossip group.
+    /// This node's last rank among the representatives of its region while it was in the
+    /// cross-region gossip group.
     place: Option<usize>,
     leaving: Option<Instant>,
 }
@@ -66,8 +76,9 @@ impl RepresentativeRole {
         self.settled = self.entered.is_some();
     }
 
-    /// Returns the rank with which this node gossips for its region, given its current position among the region's representatives. A
-    /// replaced representative keeps its rank until the next one has taken over, as long as it would wait before it leaves.
+    /// Returns the rank with which this node gossips for its region, given its current position
+    /// among the region's representatives. A replaced representative keeps its rank until the next
+    /// one has taken over, as long as it would wait before it leaves.
     pub(super) fn speaks_as(&mut self, place: Option<usize>, now: Instant) -> Option<usize> {
         if self.entered.is_some()
             && (place.is_some() || lasts(self.unelected_since, UNELECTED_FOR, now))
@@ -77,8 +88,9 @@ impl RepresentativeRole {
         place.or(self.place)
     }
 
-    /// Whether the node should be in the cross-region gossip group. `elected` says that it represents its region, `bridges` that it has a
-    /// peer link into an unknown region, which counts after `patience`.
+    /// Whether the node should be in the cross-region gossip group. `elected` says that it
+    /// represents its region, `bridges` that it has a peer link into an unknown region, which
+    /// counts after `patience`.
     pub(super) fn decide(
         &mut self,
         elected: bool,
@@ -114,7 +126,8 @@ impl RepresentativeRole {
         !lasts(self.leaving, GOODBYE_FOR, now)
     }
 
-    /// Whether the decision to be in the cross-region gossip group may change with time alone, without new input.
+    /// Whether the decision to be in the cross-region gossip group may change with time alone,
+    /// without new input.
     pub(super) fn is_undecided(&self) -> bool {
         let elections = if self.entered.is_some() {
             self.unelected_since
@@ -125,9 +138,10 @@ impl RepresentativeRole {
     }
 }
 
-/// Returns how long a member with a peer link into an unknown region waits before it joins the cross-region gossip group. All members may
-/// have such a link, as when all start with one seed. So half of them wait for the longest time, half of the rest one step less, and so on.
-/// However many there are, about one joins at once, and few others join before they hear of it.
+/// Returns how long a member with a peer link into an unknown region waits before it joins the
+/// cross-region gossip group. All members may have such a link, as when all start with one seed. So
+/// half of them wait for the longest time, half of the rest one step less, and so on. However many
+/// there are, about one joins at once, and few others join before they hear of it.
 pub(super) fn bridge_delay(name: &str, members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     let steps = members
@@ -145,8 +159,8 @@ fn lasts(since: Option<Instant>, long: Duration, now: Instant) -> bool {
 mod tests {
     use super::*;
 
-    /// Each character of `seconds` is one second: `e` representative, `b` link into an unknown region, `.` neither.
-    /// `expected` has `+` if the node is then in the ring, else `-`.
+    /// Each character of `seconds` is one second: `e` representative, `b` link into an unknown
+    /// region, `.` neither. `expected` has `+` if the node is then in the ring, else `-`.
     fn check(seconds: &str, expected: &str) {
         #[expect(clippy::disallowed_methods, reason = "any instant does")]
         let mut now = Instant::now();

@@ -1,4 +1,5 @@
-//! Determines the key-value pairs that this node publishes in each gossip group, and which of them have changed.
+//! Determines the key-value pairs that this node publishes in each gossip group, and which of them
+//! have changed.
 
 use super::{
     MemberInfo, MemberRecord, OtherRegions, RecordRelay, RegionNote, ServiceHealth, StaticInfo,
@@ -14,28 +15,34 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A node gossips which members it sees (its visibility row) once that has been stable for this time, multiplied by the number of members.
+/// A node gossips which members it sees (its visibility row) once that has been stable for this
+/// time, multiplied by the number of members.
 const ROW_STEADY: Duration = Duration::from_millis(30);
-/// The lower limit on how long a node's report of which members it sees has to be stable before it is gossiped.
+/// The lower limit on how long a node's report of which members it sees has to be stable before it
+/// is gossiped.
 const ROW_STEADY_LEAST: Duration = Duration::from_millis(500);
-/// The upper limit on how long a node's report of which members it sees has to be stable before it is gossiped.
+/// The upper limit on how long a node's report of which members it sees has to be stable before it
+/// is gossiped.
 const ROW_STEADY_MOST: Duration = Duration::from_secs(5);
-/// After this time, a node's changed report of which members it sees is gossiped even if it is not stable.
+/// After this time, a node's changed report of which members it sees is gossiped even if it is not
+/// stable.
 const ROW_WAIT: Duration = Duration::from_secs(30);
 
-/// Multiplied by the number of members, this is the minimum interval between a node's gossiped updates of service health. Every update
-/// reaches every member, so that the traffic grows with the square of the number of members.
+/// Multiplied by the number of members, this is the minimum interval between a node's gossiped
+/// updates of service health. Every update reaches every member, so that the traffic grows with the
+/// square of the number of members.
 const PACE: Duration = Duration::from_millis(15);
 const PACE_LEAST: Duration = Duration::from_millis(500);
 
 /// The smallest change of a node's load, in percentage points, that is published.
 const LOAD_STEP: u8 = 10;
 
-/// When an unresponsive member is due to be removed from the member list, all members of its region remove it within this time of each
-/// other.
+/// When an unresponsive member is due to be removed from the member list, all members of its region
+/// remove it within this time of each other.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(10);
 
-/// The maximum number of a region's representatives that the gossip entry about that region lists. There are more only for moments.
+/// The maximum number of a region's representatives that the gossip entry about that region lists.
+/// There are more only for moments.
 const SPEAKERS_MAX: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,7 +51,8 @@ pub(in super::super) enum GossipKeyChange {
     Delete(String),
 }
 
-/// The key-value pairs that this node publishes in one gossip group, and the state that paces their changes.
+/// The key-value pairs that this node publishes in one gossip group, and the state that paces their
+/// changes.
 #[derive(Default)]
 pub(super) struct StatePublisher {
     written: BTreeMap<String, String>,
@@ -94,7 +102,8 @@ impl StatePublisher {
         );
     }
 
-    /// Limits how often the gossip keys under `prefix` change: returns `keys`, or the published ones if it is too early for a change.
+    /// Limits how often the gossip keys under `prefix` change: returns `keys`, or the published
+    /// ones if it is too early for a change.
     fn paced(
         &mut self,
         keys: BTreeMap<String, String>,
@@ -123,7 +132,8 @@ impl StatePublisher {
 }
 
 impl DebouncedText {
-    /// Returns the value to publish: the current `text` once it is stable or has waited for `ROW_WAIT`, and otherwise the `published` one.
+    /// Returns the value to publish: the current `text` once it is stable or has waited for
+    /// `ROW_WAIT`, and otherwise the `published` one.
     fn next_text(
         &mut self,
         published: Option<&String>,
@@ -218,8 +228,8 @@ impl ViewBuilder {
             && settled
         {
             let mut known = other_regions.to_pass_on.clone();
-            // The last known members of an unreachable region are passed on, so that a node that starts now knows which
-            // addresses to dial.
+            // The last known members of an unreachable region are passed on, so that a node that
+            // starts now knows which addresses to dial.
             let lost = self
                 .others
                 .iter()
@@ -284,20 +294,22 @@ impl ViewBuilder {
         wanted.insert("n".to_owned(), list(&hears));
         forgets(self, &mut wanted, false);
         if let Some(rank) = rank {
-            // Otherwise the next representative would report a member again that the first has just forgotten.
+            // Otherwise the next representative would report a member again that the first has just
+            // forgotten.
             let soon_forgotten = if rank == 0 {
                 BTreeSet::new()
             } else {
                 early_forgetting::due(&self.ours, now + FORGOTTEN_WITHIN)
             };
-            // Members that are only known through other regions are reported by the nodes that hear them.
+            // Members that are only known through other regions are reported by the nodes that hear
+            // them.
             let reported = self
                 .ours
                 .iter()
                 .filter(|(name, _)| !soon_forgotten.contains(*name));
             let ours = reported.filter(|(_, ours)| match ours.member.liveness {
-                // The last member of a region remembers one gone member for longer than a day. Other regions do not
-                // need to know it.
+                // The last member of a region remembers one gone member for longer than a day.
+                // Other regions do not need to know it.
                 MemberLiveness::Gone { since } => now < since + REMEMBERED_FOR,
                 MemberLiveness::Alive => ours.member.source == MemberSource::Direct,
                 MemberLiveness::Left => true,
@@ -350,8 +362,9 @@ fn summaries(prefix: &str, health: &BTreeMap<Arc<str>, ServiceHealth>) -> BTreeM
     published.collect()
 }
 
-/// Adds to `wanted` the gossip keys that announce which members and regions operators have removed from the cluster. Within its region a
-/// node publishes only the removals requested on itself (`ours_only`); the region's representatives publish all.
+/// Adds to `wanted` the gossip keys that announce which members and regions operators have removed
+/// from the cluster. Within its region a node publishes only the removals requested on itself
+/// (`ours_only`); the region's representatives publish all.
 fn forgets(builder: &ViewBuilder, wanted: &mut BTreeMap<String, String>, ours_only: bool) {
     let is_published = |held: &super::super::forced_leaves::ForgottenEntry| held.ours || !ours_only;
     let members = builder

@@ -99,8 +99,8 @@ impl Scene {
         step
     }
 
-    /// The members of the view: `name+` is alive, `name-` is gone, `name!` has left. A generation other than 1 follows
-    /// the name.
+    /// The members of the view: `name+` is alive, `name-` is gone, `name!` has left. A generation
+    /// other than 1 follows the name.
     fn seen(&self) -> String {
         let one = |member: &Member| {
             let generation = if member.generation == 1 {

@@ -1,5 +1,5 @@
-//! Tells `representative_role.rs` what the cluster view and the peer links say about whether this node belongs in the cross-region gossip
-//! group (the world ring).
+//! Tells `representative_role.rs` what the cluster view and the peer links say about whether this
+//! node belongs in the cross-region gossip group (the world ring).
 
 use super::{ViewBuilder, other_regions::OtherRegions, representative_role};
 use crate::member::MemberState;
@@ -9,17 +9,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The minimum delay before a node with a peer link into an unknown region joins the cross-region gossip group. It allows for the node's
-/// links to its own region, which may be set up this much later than that link.
+/// The minimum delay before a node with a peer link into an unknown region joins the cross-region
+/// gossip group. It allows for the node's links to its own region, which may be set up this much
+/// later than that link.
 const BRIDGE_LEAST: Duration = Duration::from_millis(250);
 
-/// How long a node listens in its region's gossip group before it may join the cross-region one. By then it has received what its first
-/// peer in the region knows.
+/// How long a node listens in its region's gossip group before it may join the cross-region one. By
+/// then it has received what its first peer in the region knows.
 const LISTENS_FOR: Duration = Duration::from_millis(1_500);
 
 impl ViewBuilder {
-    /// Notes that a member of `region` tries to reach this node in the cross-region gossip group, which it is not in. Returns whether the
-    /// cluster view needs an update because of that.
+    /// Notes that a member of `region` tries to reach this node in the cross-region gossip group,
+    /// which it is not in. Returns whether the cluster view needs an update because of that.
     pub(in crate::gossip) fn record_contact(&mut self, region: &Arc<str>) -> bool {
         let linked = || {
             self.linked
@@ -41,8 +42,8 @@ impl ViewBuilder {
         news
     }
 
-    /// Returns whether this node should be in the cross-region gossip group, and its rank among the members that represent its region
-    /// there.
+    /// Returns whether this node should be in the cross-region gossip group, and its rank among the
+    /// members that represent its region there.
     pub(super) fn decide_role(
         &mut self,
         other_regions: &OtherRegions,
@@ -71,8 +72,8 @@ impl ViewBuilder {
         (in_world, self.role.speaks_as(rank, now))
     }
 
-    /// Returns this node's rank among the members that represent its region in cross-region gossip. A node that leaves the cluster keeps
-    /// the first rank to announce that.
+    /// Returns this node's rank among the members that represent its region in cross-region gossip.
+    /// A node that leaves the cluster keeps the first rank to announce that.
     fn rank(&self) -> Option<usize> {
         if self.info.state == MemberState::Left {
             return self.world_id.is_some().then_some(0);
@@ -85,7 +86,8 @@ impl ViewBuilder {
             .position(|name| *name == self.me)
     }
 
-    /// Whether this node has a peer link into a region from which no member of its own region receives gossip.
+    /// Whether this node has a peer link into a region from which no member of its own region
+    /// receives gossip.
     fn is_bridge(&self, other_regions: &OtherRegions) -> bool {
         let mut regions = self
             .linked
@@ -95,8 +97,9 @@ impl ViewBuilder {
         regions.any(|region| !other_regions.is_noticed(region))
     }
 
-    /// For how much longer this node only listens to its region's gossip before it may join the cross-region gossip group. A node that has
-    /// just started may know too few members to determine the representatives. Without connected peers in its region there is nothing to
+    /// For how much longer this node only listens to its region's gossip before it may join the
+    /// cross-region gossip group. A node that has just started may know too few members to
+    /// determine the representatives. Without connected peers in its region there is nothing to
     /// wait for.
     fn listening_time(&self, now: Instant) -> Duration {
         let accompanied = self

@@ -1,14 +1,16 @@
-//! The share of a rate limit that a region keeps during a network partition: its smallest share of the last ten to twenty seconds.
+//! The share of a rate limit that a region keeps during a network partition: its smallest share of
+//! the last ten to twenty seconds.
 //!
-//! The shares of all regions add up to one while the regions are connected. Nodes notice a partition some seconds late, and meanwhile each
-//! region computes its share alone. Two regions whose traffic begins in that interval would each take the whole limit. A region's minimum
-//! over a longer period is at most the share that it had at one instant before the partition. These minimums therefore add up to at most
-//! one, however demand has changed since.
+//! The shares of all regions add up to one while the regions are connected. Nodes notice a
+//! partition some seconds late, and meanwhile each region computes its share alone. Two regions
+//! whose traffic begins in that interval would each take the whole limit. A region's minimum over a
+//! longer period is at most the share that it had at one instant before the partition. These
+//! minimums therefore add up to at most one, however demand has changed since.
 
 use std::time::{Duration, Instant};
 
-/// The length of the periods in which a region's smallest share of a rate limit is tracked. It is longer than all nodes need to notice a
-/// partition.
+/// The length of the periods in which a region's smallest share of a rate limit is tracked. It is
+/// longer than all nodes need to notice a partition.
 const SPAN: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -21,7 +23,8 @@ pub(super) struct MinimumShare {
 }
 
 impl MinimumShare {
-    /// Creates a tracker of the region's smallest recent share of a rate limit, which is zero at first.
+    /// Creates a tracker of the region's smallest recent share of a rate limit, which is zero at
+    /// first.
     pub(super) fn new(now: Instant) -> Self {
         Self {
             before: 0.0,

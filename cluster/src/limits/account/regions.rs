@@ -1,5 +1,5 @@
-//! The usage reports that the owner nodes of one rate limit key in different regions exchange, and what an owner assumes about silent
-//! regions.
+//! The usage reports that the owner nodes of one rate limit key in different regions exchange, and
+//! what an owner assumes about silent regions.
 
 use super::{Account, AccountContext, ItemStamp, RegionReport, SHARE_HELD_FOR};
 use crate::limits::REPORT_TIMEOUT;
@@ -9,41 +9,49 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The interval of a rate limit key's usage reports to other regions when its usage or demand has changed.
+/// The interval of a rate limit key's usage reports to other regions when its usage or demand has
+/// changed.
 const CHANGED_REPORT_INTERVAL: Duration = Duration::from_millis(150);
-/// The interval of a rate limit key's usage reports to other regions when a change is urgent, such as a sharp rise in demand.
+/// The interval of a rate limit key's usage reports to other regions when a change is urgent, such
+/// as a sharp rise in demand.
 const URGENT_REPORT_INTERVAL: Duration = Duration::from_millis(5);
-/// The interval of a rate limit key's usage reports to other regions when the numbers have not changed.
+/// The interval of a rate limit key's usage reports to other regions when the numbers have not
+/// changed.
 pub(super) const REGION_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// If a region with demand for a rate limit key sends no usage report for this time, the key's owner node there is gone or unreachable.
+/// If a region with demand for a rate limit key sends no usage report for this time, the key's
+/// owner node there is gone or unreachable.
 pub(super) const REGION_TIMEOUT: Duration = Duration::from_millis(1_300);
 
-/// After this time without a usage report, a region that is reachable by gossip counts as having no requests for the key: a partition would
-/// have been noticed by now.
+/// After this time without a usage report, a region that is reachable by gossip counts as having no
+/// requests for the key: a partition would have been noticed by now.
 const REGION_IDLE: Duration = Duration::from_secs(12);
 
 /// How many times in a row a region reports that it has no requests, because messages may be lost.
 pub(super) const IDLE_REPORTS_MIN: u8 = 3;
 
-/// A rate limit key's account younger than this counts as new: all tokens that it reports were admitted just now.
+/// A rate limit key's account younger than this counts as new: all tokens that it reports were
+/// admitted just now.
 pub(super) const NEW_ACCOUNT_AGE: Duration = Duration::from_secs(2);
 
-/// An unreachable region counts as dead once the fraction of its rate limit share that is still reserved for it falls below this value.
-/// That is three minutes after its last report.
+/// An unreachable region counts as dead once the fraction of its rate limit share that is still
+/// reserved for it falls below this value. That is three minutes after its last report.
 const DEAD: f64 = 0.06;
 
 #[derive(Debug)]
 pub(super) struct RegionUsage {
     pub(super) stamp: ItemStamp,
-    /// The total of admitted rate limit tokens in the region's last usage report. `None` means that counting starts with the next report.
+    /// The total of admitted rate limit tokens in the region's last usage report. `None` means that
+    /// counting starts with the next report.
     pub(super) admitted: Option<f64>,
     /// The age of the other region's account for this rate limit key, as last reported.
     pub(super) age: Duration,
     pub(super) demand: f64,
-    /// The rate limit tokens that were charged in advance, as an estimate of what the region has admitted since its last report.
+    /// The rate limit tokens that were charged in advance, as an estimate of what the region has
+    /// admitted since its last report.
     pub(super) predicted: f64,
-    /// When the region's last usage report arrived, and (next field) the time from which the region counts as silent.
+    /// When the region's last usage report arrived, and (next field) the time from which the region
+    /// counts as silent.
     pub(super) last_report_at: Instant,
     pub(super) silent_since: Instant,
     /// Whether the region has been unreachable since its last usage report for this rate limit key.
@@ -55,13 +63,14 @@ pub(super) struct SentRegionReport {
     at: Instant,
     admitted: f64,
     demand: f64,
-    /// The number of consecutive usage reports to other regions in which the rate limit key had no requests.
+    /// The number of consecutive usage reports to other regions in which the rate limit key had no
+    /// requests.
     pub(super) idle_reports: u8,
 }
 
 impl Account {
-    /// Charges this key's rate limit account for the tokens that another region reports as admitted. Late and repeated reports change
-    /// nothing.
+    /// Charges this key's rate limit account for the tokens that another region reports as
+    /// admitted. Late and repeated reports change nothing.
     pub fn apply_region_report(
         &mut self,
         region: u32,
@@ -93,14 +102,14 @@ impl Account {
             }) => (*predicted, report.admitted),
             // What the region admitted while it was unreachable is forgiven.
             Some(RegionUsage { admitted: None, .. }) => (0.0, 0.0),
-            // The account is old, but its owner is new here. Its level says more than its sum, which may have been
-            // charged under another owner.
+            // The account is old, but its owner is new here. Its level says more than its sum,
+            // which may have been charged under another owner.
             None if age >= NEW_ACCOUNT_AGE => (
                 0.0,
                 (self.level - f64::from(report.level)).clamp(0.0, report.admitted),
             ),
-            // The account is younger than this one, so nothing of it has been charged, except in advance through the
-            // report of a third region.
+            // The account is younger than this one, so nothing of it has been charged, except in
+            // advance through the report of a third region.
             None if age < now.saturating_duration_since(self.opened_at) => {
                 let heard = if young {
                     self.charged_in_advance.min(report.admitted)
@@ -147,9 +156,10 @@ impl Account {
         );
     }
 
-    /// Returns the cluster state in `context` with its unreachable regions adjusted for this rate limit key. A region that becomes
-    /// reachable again counts as unreachable until it has reported the key or has had time to. A region that falls silent counts as
-    /// unreachable before the rest of the cluster has noticed.
+    /// Returns the cluster state in `context` with its unreachable regions adjusted for this rate
+    /// limit key. A region that becomes reachable again counts as unreachable until it has reported
+    /// the key or has had time to. A region that falls silent counts as unreachable before the rest
+    /// of the cluster has noticed.
     pub(super) fn context_for_key(
         &mut self,
         context: &AccountContext,
@@ -205,8 +215,8 @@ impl Account {
         }
     }
 
-    /// Returns, for each other region, since when it has been silent about this rate limit key: the latest `silent_since` of its nodes that
-    /// have reported the key.
+    /// Returns, for each other region, since when it has been silent about this rate limit key: the
+    /// latest `silent_since` of its nodes that have reported the key.
     fn newest(&self) -> BTreeMap<u32, Instant> {
         self.regions
             .iter()
@@ -217,7 +227,8 @@ impl Account {
             })
     }
 
-    /// Returns this region's report on the usage and demand of a rate limit key, if one is due to be sent to other regions.
+    /// Returns this region's report on the usage and demand of a rate limit key, if one is due to
+    /// be sent to other regions.
     pub(super) fn next_region_report(
         &mut self,
         demand: f64,
@@ -227,7 +238,8 @@ impl Account {
         if context.regions < 2 {
             return None;
         }
-        // Predicted usage is included, so that late reports of this region's nodes do not look like a pause.
+        // Predicted usage is included, so that late reports of this region's nodes do not look like
+        // a pause.
         let admitted = self.admitted + self.nodes.values().map(|node| node.predicted).sum::<f64>();
         let due = match &self.last_region_report {
             None => true,
@@ -272,7 +284,8 @@ impl Account {
         })
     }
 
-    /// Clears the demand for this rate limit key of regions that are dead or have no requests, and removes old entries.
+    /// Clears the demand for this rate limit key of regions that are dead or have no requests, and
+    /// removes old entries.
     pub(super) fn forget_regions(&mut self, context: &AccountContext, now: Instant) {
         let newest = self.newest();
         for ((id, _), region) in self.regions.iter_mut() {
@@ -298,7 +311,8 @@ impl Account {
                 }
             }
         }
-        // The last owner's numbers are kept as long as the account: the region may send no report for hours.
+        // The last owner's numbers are kept as long as the account: the region may send no report
+        // for hours.
         let newest = self.newest();
         self.regions.retain(|(id, _), region| {
             now < region.silent_since + SHARE_HELD_FOR

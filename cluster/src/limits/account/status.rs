@@ -9,7 +9,8 @@ use std::{
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct AccountStatus {
-    /// Rate limit tokens that all regions have admitted since the key's account was opened, as far as reported.
+    /// Rate limit tokens that all regions have admitted since the key's account was opened, as far
+    /// as reported.
     pub admitted: f64,
     /// An upper bound on the rate limit tokens that were admitted but not reported.
     pub unreported_max: f64,
@@ -21,13 +22,15 @@ pub struct AccountStatus {
     pub level: f64,
     /// The region's fraction of the limit's rate, from 0 to 1.
     pub share: f64,
-    /// Whether the key's rate limit is saturated, so that each node may admit only its lease, which is its assigned part of the rate.
+    /// Whether the key's rate limit is saturated, so that each node may admit only its lease, which
+    /// is its assigned part of the rate.
     pub saturated: bool,
     /// Whether some region is unreachable.
     pub partitioned: bool,
     /// The number of this region's nodes that get requests for the rate limit key.
     pub nodes: usize,
-    /// For each other region, by number: the tokens that it has admitted, and the age of its last report.
+    /// For each other region, by number: the tokens that it has admitted, and the age of its last
+    /// report.
     pub regions: BTreeMap<u32, (f64, Duration)>,
     pub age: Duration,
 }
@@ -60,7 +63,8 @@ impl Account {
                 .filter(|((region, _), _)| region == id)
                 .map(|(_, region)| region.demand)
                 .sum();
-            // An unreachable region takes at most the share that it had, or half, and possibly a burst.
+            // An unreachable region takes at most the share that it had, or half, and possibly a
+            // burst.
             let is_unreachable = self.partitioned && *age >= REGION_TIMEOUT;
             let most = match (is_unreachable, self.terms.partitioned) {
                 (false, _) => demand_of_region.min(rate),

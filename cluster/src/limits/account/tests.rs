@@ -177,7 +177,8 @@ fn usage_known_through_a_third_region_is_charged_once() {
         );
         scene.account.level().round()
     };
-    // One token was admitted in region 2, and region 1 has already reported a level that includes it.
+    // One token was admitted in region 2, and region 1 has already reported a level that includes
+    // it.
     assert_eq!(
         [
             report_region(1, 0.0, 0),
@@ -275,7 +276,8 @@ fn while_there_are_enough_tokens_all_nodes_share_one_bucket_without_leases() {
     scene.step(0);
     let level = |scene: &Scene, node| (scene.held[&node].is_binding, scene.held[&node].level);
     assert_eq!([level(&scene, 1), level(&scene, 2)], [(false, 36.0); 2]);
-    // If the owner falls silent, each node continues with its lease. All leases together stay within the rate.
+    // If the owner falls silent, each node continues with its lease. All leases together stay
+    // within the rate.
     let kept: f32 = scene.held.values().map(|grant| grant.lease.rate).sum();
     assert!((40.0..=100.1).contains(&kept), "{kept}");
 }
@@ -373,7 +375,8 @@ fn usage_of_another_region_is_charged_when_it_is_reported() {
     assert_eq!(scene.level(), 26.0);
 }
 
-/// The other region's members may have been removed from the member list and have rejoined, so their reports have a new sender number.
+/// The other region's members may have been removed from the member list and have rejoined, so
+/// their reports have a new sender number.
 #[test]
 fn old_usage_of_a_region_is_not_charged_again_for_a_new_owner() {
     let mut scene = Scene::new(TERMS, 2);
@@ -510,16 +513,18 @@ fn an_account_without_reports_is_closed_once_its_bucket_is_full() {
     assert_eq!((closed - scene.start).as_secs(), 40);
 }
 
-/// One state of a model with two nodes, their owners, and messages that arrive late, twice or never. The bucket has one
-/// or two tokens and gains none. The test visits every reachable state, and so checks the argument of `docs/how/limits.md`
-/// on the account itself.
+/// One state of a model with two nodes, their owners, and messages that arrive late, twice or
+/// never. The bucket has one or two tokens and gains none. The test visits every reachable state,
+/// and so checks the argument of `docs/how/limits.md` on the account itself.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct ModelState {
-    /// For each node: tokens admitted, tokens that it believes to be left, and what it knows of both nodes' usage.
+    /// For each node: tokens admitted, tokens that it believes to be left, and what it knows of
+    /// both nodes' usage.
     nodes: [(u32, u32, [u32; 2]); 2],
     /// All reports ever sent, which may arrive at any time: node, number, admitted, tokens left.
     reports: BTreeSet<(usize, u32, u32, u32)>,
-    /// All grants ever sent: the receiving node, the level, and what the owner knew of both nodes' usage.
+    /// All grants ever sent: the receiving node, the level, and what the owner knew of both nodes'
+    /// usage.
     grants: BTreeSet<(usize, u32, [u32; 2])>,
     /// The last report that each owner has received from each node.
     owners: [[Option<(u32, u32)>; 2]; 2],

@@ -4,8 +4,8 @@ use super::*;
 use crate::member::{MemberInfo, MemberSource};
 use std::time::Duration;
 
-/// Members are written as `region/name`, with a `-` in front if they are gone, `~` if they drain, and `!` if they have
-/// left.
+/// Members are written as `region/name`, with a `-` in front if they are gone, `~` if they drain,
+/// and `!` if they have left.
 fn view(version: u64, members: &str, now: Instant) -> ClusterView {
     let me: Arc<str> = "e1".into();
     let region: Arc<str> = "eu".into();
@@ -163,7 +163,8 @@ fn a_node_that_sees_half_of_its_region_takes_a_part() {
     }
 }
 
-/// A dead member's usage is stored in the accounts of the limit keys, on the nodes that own those keys, so removing the member loses none.
+/// A dead member's usage is stored in the accounts of the limit keys, on the nodes that own those
+/// keys, so removing the member loses none.
 #[test]
 fn forgetting_a_dead_member_changes_neither_owners_nor_shares() {
     let now = Instant::now();

@@ -1,5 +1,6 @@
-//! Queues the items of limit messages, such as usage reports, for one peer. A newer item replaces the previous one about the same limit
-//! key, because items are cumulative. A slow peer therefore reads current values.
+//! Queues the items of limit messages, such as usage reports, for one peer. A newer item replaces
+//! the previous one about the same limit key, because items are cumulative. A slow peer therefore
+//! reads current values.
 
 use proto::{
     frame::Frame,
@@ -10,23 +11,26 @@ use std::{
     ops::Bound::{Excluded, Unbounded},
 };
 
-/// The maximum number of limit message items, such as usage reports, queued for one peer. Further ones are dropped and will be sent again
-/// soon.
+/// The maximum number of limit message items, such as usage reports, queued for one peer. Further
+/// ones are dropped and will be sent again soon.
 pub(super) const QUEUED_ITEMS_MAX: usize = 8_192;
 
 #[derive(Debug, Default)]
 pub(super) struct LimitMessageQueue {
     waiting: BTreeMap<LimitEnvelope, BTreeMap<LimitItemKey, LimitItem>>,
     items: usize,
-    /// The sender and recipient of the last limit message taken from the queue, so that all pairs of them get their turn.
+    /// The sender and recipient of the last limit message taken from the queue, so that all pairs
+    /// of them get their turn.
     last: Option<LimitEnvelope>,
 }
 
-/// The key under which a queued limit message item replaces an older one: its kind, and its limit key with check and limit. Items about
-/// single requests or members also have the number of the request or the member, and do not replace each other.
+/// The key under which a queued limit message item replaces an older one: its kind, and its limit
+/// key with check and limit. Items about single requests or members also have the number of the
+/// request or the member, and do not replace each other.
 type LimitItemKey = (u8, u64, u32, u64, Option<u64>);
 
-/// The header of a message between nodes about shared limits. Queued items with the same header are sent together.
+/// The header of a message between nodes about shared limits. Queued items with the same header are
+/// sent together.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct LimitEnvelope {
     from: String,
@@ -36,7 +40,8 @@ struct LimitEnvelope {
 }
 
 impl LimitMessageQueue {
-    /// Queues the items of a limit message, such as usage reports. Returns how many were dropped for lack of room.
+    /// Queues the items of a limit message, such as usage reports. Returns how many were dropped
+    /// for lack of room.
     pub(super) fn put(&mut self, message: LimitMessage) -> usize {
         let LimitMessage {
             hops_left,
@@ -93,8 +98,8 @@ impl LimitMessageQueue {
         dropped
     }
 
-    /// Drops the queued items about a rate limit's key when the key is reset. Items do not leave in the order in which they came, and one
-    /// that arrived after the reset would undo it.
+    /// Drops the queued items about a rate limit's key when the key is reset. Items do not leave in
+    /// the order in which they came, and one that arrived after the reset would undo it.
     fn drop_rate_items(&mut self, from: &str, to: &str, reset: ItemHeader) {
         for (_, items) in self
             .waiting

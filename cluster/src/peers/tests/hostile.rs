@@ -1,4 +1,5 @@
-//! Tests that a malicious or faulty peer can harm only its own link, and uses a bounded amount of resources.
+//! Tests that a malicious or faulty peer can harm only its own link, and uses a bounded amount of
+//! resources.
 
 use super::*;
 use proto::{

@@ -1,4 +1,5 @@
-//! A network in memory on tokio's paused clock, with addresses, connections, and interruptions that lose data.
+//! A network in memory on tokio's paused clock, with addresses, connections, and interruptions that
+//! lose data.
 
 use crate::{
     BoxFuture, BoxStream, Disk, Listener, World,

@@ -19,8 +19,8 @@ pub(super) struct CopyOnWriteFile {
 
 struct CopyOnWritePages {
     length: u64,
-    /// How many bytes at the start of the file on disk are still read from it. After a truncation, bytes beyond them read as zeros even if
-    /// the file grows again.
+    /// How many bytes at the start of the file on disk are still read from it. After a truncation,
+    /// bytes beyond them read as zeros even if the file grows again.
     visible: u64,
     pages: BTreeMap<u64, Box<[u8]>>,
 }

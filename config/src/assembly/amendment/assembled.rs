@@ -1,4 +1,5 @@
-//! A configuration indexed by document, so that the services, limits and routes of a single document can be replaced.
+//! A configuration indexed by document, so that the services, limits and routes of a single
+//! document can be replaced.
 
 use super::Names;
 use crate::{
@@ -18,8 +19,8 @@ pub(super) struct Assembled {
     pub(super) problems: Vec<ConfigProblem>,
     pub(super) directories: Vec<PathBuf>,
     pub(super) node_values: NodeValues,
-    /// For each configuration document, in order: its dependencies, its hash, and where its services, limits and routes are in the
-    /// configuration's lists.
+    /// For each configuration document, in order: its dependencies, its hash, and where its
+    /// services, limits and routes are in the configuration's lists.
     entries: Vec<Entry>,
     /// The hashes of all configuration documents, sorted.
     hashes: Vec<u64>,
@@ -29,14 +30,15 @@ pub(super) struct Assembled {
 struct Entry {
     links: Vec<Link>,
     hash: u64,
-    /// The indexes at which the document's services, limits and routes begin in the configuration's three lists, and (next field) how many
-    /// it has of each.
+    /// The indexes at which the document's services, limits and routes begin in the configuration's
+    /// three lists, and (next field) how many it has of each.
     starts: [usize; 3],
     sizes: [usize; 3],
 }
 
 impl Assembled {
-    /// Indexes a configuration by document. Must be called right after its assembly. Returns `None` if it has errors.
+    /// Indexes a configuration by document. Must be called right after its assembly. Returns `None`
+    /// if it has errors.
     pub(super) fn of(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
         let LoadResult {
             gateway,
@@ -97,8 +99,8 @@ impl Assembled {
         &self.gateway.routes.as_slice()[self.range(document, ROUTES)]
     }
 
-    /// Whether a configuration document's routes have the same ids and methods in `self` and `other`. These are the only properties of its
-    /// routes that other documents can affect.
+    /// Whether a configuration document's routes have the same ids and methods in `self` and
+    /// `other`. These are the only properties of its routes that other documents can affect.
     pub(super) fn has_routes_of(&self, other: &Self, document: &str) -> bool {
         let [own, other] = [self, other].map(|it| {
             it.routes_of(document)
@@ -108,8 +110,8 @@ impl Assembled {
         own.eq(other)
     }
 
-    /// Whether the services and limits of a document are the same allocations in both configurations, so that routes of either can refer to
-    /// them.
+    /// Whether the services and limits of a document are the same allocations in both
+    /// configurations, so that routes of either can refer to them.
     pub(super) fn shares_definitions_of(&self, other: &Self, document: &str) -> bool {
         let services = [self, other].map(|it| &it.gateway.services[it.range(document, SERVICES)]);
         let limits = [self, other].map(|it| &it.gateway.limits[it.range(document, LIMITS)]);
@@ -127,8 +129,8 @@ impl Assembled {
         are_same(own, other)
     }
 
-    /// Replaces the services, limits and routes of these documents by those in `from`, and also all settings that belong to no single
-    /// document.
+    /// Replaces the services, limits and routes of these documents by those in `from`, and also all
+    /// settings that belong to no single document.
     pub(super) fn replace(&mut self, documents: &Names, from: Self, carried: CarriedFiles) {
         let table = Arc::clone(&self.gateway.routes);
         let (written, made) = table
@@ -244,7 +246,8 @@ impl Assembled {
             .map(|at| &self.entries[at])
     }
 
-    /// Returns the range that a document's services, limits or routes (`kind`) have, or would have, in the configuration's list.
+    /// Returns the range that a document's services, limits or routes (`kind`) have, or would have,
+    /// in the configuration's list.
     fn range(&self, document: &str, kind: usize) -> Range<usize> {
         match self.gateway.carried.position(document) {
             Ok(at) => self.entries[at].starts[kind]..self.end(at + 1, kind),
@@ -252,7 +255,8 @@ impl Assembled {
         }
     }
 
-    /// Returns the index at which the services, limits or routes (`kind`) of the first `count` documents end.
+    /// Returns the index at which the services, limits or routes (`kind`) of the first `count`
+    /// documents end.
     fn end(&self, count: usize, kind: usize) -> usize {
         self.entries[..count]
             .last()

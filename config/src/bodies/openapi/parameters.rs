@@ -1,4 +1,5 @@
-//! The parameters of an OpenAPI operation: their location in the request, their serialization style, and the types their values may have.
+//! The parameters of an OpenAPI operation: their location in the request, their serialization
+//! style, and the types their values may have.
 
 use super::{ApiPath, schemas::SchemaCompiler};
 use crate::{BodyFormat, BodySchema, bodies::json_files::Located};
@@ -7,8 +8,9 @@ use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 use strum::IntoStaticStr;
 
-/// The limits for collecting the types that an OpenAPI parameter's schema allows: the depth of its lists and objects, and the number of
-/// schemas that are visited. They are needed because schemas may refer to each other.
+/// The limits for collecting the types that an OpenAPI parameter's schema allows: the depth of its
+/// lists and objects, and the number of schemas that are visited. They are needed because schemas
+/// may refer to each other.
 const PARAMETER_BOUNDS: (usize, usize) = (4, 2000);
 const FORM_BOUNDS: (usize, usize) = (9, 10_000);
 
@@ -19,7 +21,8 @@ pub struct ApiParameter {
     pub place: ParameterPlace,
     pub is_required: bool,
     pub allows_empty: bool,
-    /// Whether the parameter's value may be written as HTML forms send it, such as `.5` for the number 0.5.
+    /// Whether the parameter's value may be written as HTML forms send it, such as `.5` for the
+    /// number 0.5.
     pub is_lenient: bool,
     pub style: ParameterStyle,
     pub explodes: bool,
@@ -40,7 +43,8 @@ pub enum ParameterPlace {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ParameterStyle {
-    /// An OpenAPI parameter style such as `simple` or `form`, with the character that separates the entries of a list.
+    /// An OpenAPI parameter style such as `simple` or `form`, with the character that separates the
+    /// entries of a list.
     Delimited(char),
     Label,
     Matrix,
@@ -49,7 +53,8 @@ pub enum ParameterStyle {
     Json,
 }
 
-/// The JSON types that an OpenAPI schema allows in any of its alternatives, with those of its list entries and fields.
+/// The JSON types that an OpenAPI schema allows in any of its alternatives, with those of its list
+/// entries and fields.
 #[derive(Debug, Default)]
 pub struct ValueShape {
     pub has_text: bool,
@@ -65,7 +70,8 @@ pub struct ValueShape {
 }
 
 impl ApiParameter {
-    /// Compiles a parameter of an operation. Returns `None` if it is not checked at all. `gaps` gets the reasons for what is not checked.
+    /// Compiles a parameter of an operation. Returns `None` if it is not checked at all. `gaps`
+    /// gets the reasons for what is not checked.
     pub(super) fn compile<'f>(
         written: Located<'f>,
         path: &ApiPath,
@@ -166,7 +172,8 @@ impl ParameterPlace {
 }
 
 impl ValueShape {
-    /// Collects the types that a schema allows. `definition` returns the schema that a `$ref` names.
+    /// Collects the types that a schema allows. `definition` returns the schema that a `$ref`
+    /// names.
     pub(super) fn of<'s>(
         schema: &'s Value,
         is_form: bool,
@@ -182,7 +189,8 @@ impl ValueShape {
         shape
     }
 
-    /// Whether the schema allows a scalar, which a parameter writes as a single string, and not only lists or objects.
+    /// Whether the schema allows a scalar, which a parameter writes as a single string, and not
+    /// only lists or objects.
     pub fn may_be_scalar(&self) -> bool {
         self.has_text
             || self.has_integer
@@ -191,8 +199,8 @@ impl ValueShape {
             || (self.items.is_none() && self.other_fields.is_none())
     }
 
-    /// Whether an OpenAPI parameter of this shape can be written without brackets such as `a[b]=1`. A field may be a list, as a parameter
-    /// that occurs several times.
+    /// Whether an OpenAPI parameter of this shape can be written without brackets such as `a[b]=1`.
+    /// A field may be a list, as a parameter that occurs several times.
     fn is_flat(&self) -> bool {
         let has_plain_items = |shape: &Self| {
             shape

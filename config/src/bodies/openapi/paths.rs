@@ -1,6 +1,7 @@
 //! The paths of an OpenAPI document, and the lookup tree that finds the operation for a request.
 //!
-//! Unlike a route's `match`, an OpenAPI path may have parameters within a segment. Segments are percent-decoded before they are compared.
+//! Unlike a route's `match`, an OpenAPI path may have parameters within a segment. Segments are
+//! percent-decoded before they are compared.
 
 use crate::percent;
 use http::Method;
@@ -16,7 +17,8 @@ pub struct ApiPath {
 #[derive(Debug)]
 pub enum ApiSegment {
     Literal(String),
-    /// A segment with parameters: the literal strings before, between and after them, and their names.
+    /// A segment with parameters: the literal strings before, between and after them, and their
+    /// names.
     Template {
         texts: Vec<String>,
         names: Vec<String>,
@@ -56,7 +58,8 @@ impl ApiPath {
         })
     }
 
-    /// Returns the percent-decoded value of the parameter `name` in a request path that matches this path.
+    /// Returns the percent-decoded value of the parameter `name` in a request path that matches
+    /// this path.
     pub fn parameter(&self, path: &str, name: &str) -> Option<String> {
         let mut rest = path.strip_prefix('/');
         for segment in &self.segments {
@@ -133,8 +136,8 @@ fn first_segment(path: &str) -> (&str, Option<&str>) {
         .map_or((path, None), |(head, tail)| (head, Some(tail)))
 }
 
-/// Returns the parameter values between the literal `texts`, if the segment matches. No value is empty, and the first is as long as it can
-/// be: `a.b.json` is `a.b` and `json`.
+/// Returns the parameter values between the literal `texts`, if the segment matches. No value is
+/// empty, and the first is as long as it can be: `a.b.json` is `a.b` and `json`.
 fn values<'s>(texts: &[String], segment: &'s str) -> Option<Vec<&'s str>> {
     let [first, between @ .., last] = texts else {
         return None;
@@ -156,14 +159,15 @@ pub(super) struct PathTree {
     literals: HashMap<String, PathTree>,
     /// The subtrees for segments with parameters. Those with more literal characters come first.
     templates: Vec<(Vec<String>, PathTree)>,
-    /// The method and index of each OpenAPI operation whose path ends at this tree node, and (next field) of those that match any remaining
-    /// segments.
+    /// The method and index of each OpenAPI operation whose path ends at this tree node, and (next
+    /// field) of those that match any remaining segments.
     ends: Vec<(Method, usize)>,
     rests: Vec<(Method, usize)>,
 }
 
 impl PathTree {
-    /// Adds the operation with this index to the tree. The error is the index of an earlier operation for the same requests.
+    /// Adds the operation with this index to the tree. The error is the index of an earlier
+    /// operation for the same requests.
     pub(super) fn insert(
         &mut self,
         path: &ApiPath,
@@ -233,8 +237,8 @@ impl PathTree {
         })
     }
 
-    /// Finds the operation for the rest of a path, and visits each node at most once. `path` is the string after the next slash, or `None`
-    /// after the last segment.
+    /// Finds the operation for the rest of a path, and visits each node at most once. `path` is the
+    /// string after the next slash, or `None` after the last segment.
     fn descend(
         &self,
         path: Option<&str>,

@@ -1,7 +1,9 @@
-//! Turns the schemas of an OpenAPI document into JSON Schema 2020-12 for requests, and compiles them.
+//! Turns the schemas of an OpenAPI document into JSON Schema 2020-12 for requests, and compiles
+//! them.
 //!
-//! Each compiled schema includes only the definitions that it needs. Equal schemas are compiled once. A keyword that cannot be validated is
-//! skipped, and reported as unchecked (in `gaps`) for each schema that contains or refers to it.
+//! Each compiled schema includes only the definitions that it needs. Equal schemas are compiled
+//! once. A keyword that cannot be validated is skipped, and reported as unchecked (in `gaps`) for
+//! each schema that contains or refers to it.
 
 use super::{DocumentRules, ValueShape};
 use crate::bodies::{
@@ -23,15 +25,16 @@ const TYPES: [&str; 7] = [
     "string", "integer", "number", "boolean", "null", "array", "object",
 ];
 
-/// The maximum number of subschemas, such as those in `allOf`, that are searched for the fields of one schema.
+/// The maximum number of subschemas, such as those in `allOf`, that are searched for the fields of
+/// one schema.
 const PARTS_MAX: usize = 64;
 
 pub(super) struct SchemaCompiler<'f> {
     root: Located<'f>,
     /// Whether the document is OpenAPI 3.0, in which the siblings of a `$ref` are ignored.
     is_3_0: bool,
-    /// The schemas that `$ref`s name, each with its conversion to JSON Schema once that is done. Their positions are their names in
-    /// `$defs`.
+    /// The schemas that `$ref`s name, each with its conversion to JSON Schema once that is done.
+    /// Their positions are their names in `$defs`.
     definitions: Vec<(Located<'f>, Option<Converted>)>,
     positions: HashMap<*const Value, usize>,
     compiled: HashMap<String, (CompiledSchema, Vec<String>)>,
@@ -72,8 +75,9 @@ impl<'f> SchemaCompiler<'f> {
         }
     }
 
-    /// Compiles an OpenAPI schema, and adds to `gaps` a message for each part that cannot be checked. For a form body (`is_form`), the
-    /// allowed types of nested values are collected to a greater depth than for a parameter.
+    /// Compiles an OpenAPI schema, and adds to `gaps` a message for each part that cannot be
+    /// checked. For a form body (`is_form`), the allowed types of nested values are collected to a
+    /// greater depth than for a parameter.
     pub(super) fn compile(
         &mut self,
         written: Located<'f>,
@@ -137,7 +141,8 @@ impl<'f> SchemaCompiler<'f> {
         converted
     }
 
-    /// Converts an OpenAPI schema to JSON Schema. `read_only` has the fields of the same object that enclosing schemas mark as read-only.
+    /// Converts an OpenAPI schema to JSON Schema. `read_only` has the fields of the same object
+    /// that enclosing schemas mark as read-only.
     fn convert(
         &mut self,
         written: Located<'f>,
@@ -199,7 +204,8 @@ impl<'f> SchemaCompiler<'f> {
         Some(format!("{DEFINITIONS}{position}").into())
     }
 
-    /// Converts one keyword of a schema to JSON Schema. Returns `None` for a keyword that says nothing about values, or is malformed.
+    /// Converts one keyword of a schema to JSON Schema. Returns `None` for a keyword that says
+    /// nothing about values, or is malformed.
     fn keyword(
         &mut self,
         keyword: &str,
@@ -395,9 +401,10 @@ impl<'f> SchemaCompiler<'f> {
         *self.usable_patterns.entry(pattern).or_insert_with(compiles)
     }
 
-    /// Rewrites an OpenAPI schema so that the value of its `discriminator` property chooses among the `oneOf` or `anyOf` alternatives,
-    /// which then need not exclude each other. A value that is not mapped, but is in an alternative's `enum` or `const`, is validated
-    /// against the alternatives as usual. Any other value is refused.
+    /// Rewrites an OpenAPI schema so that the value of its `discriminator` property chooses among
+    /// the `oneOf` or `anyOf` alternatives, which then need not exclude each other. A value that is
+    /// not mapped, but is in an alternative's `enum` or `const`, is validated against the
+    /// alternatives as usual. Any other value is refused.
     fn discriminate(
         &mut self,
         written: Located<'f>,
@@ -510,8 +517,9 @@ fn type_name(value: &Value) -> &str {
     }
 }
 
-/// Converts the values of an `enum` to the schema's type. YAML reads `enum: [1, true]` of a string as a number and a boolean, which no
-/// string would match. `01` is read as a string, whatever the type is.
+/// Converts the values of an `enum` to the schema's type. YAML reads `enum: [1, true]` of a string
+/// as a number and a boolean, which no string would match. `01` is read as a string, whatever the
+/// type is.
 fn enumeration(values: &[Value], type_name: Option<&str>) -> Value {
     let meant = |value: &Value| match value {
         Value::Number(_) | Value::Bool(_) if type_name == Some("string") => {
@@ -558,8 +566,8 @@ fn read_only_fields(schema: Located<'_>) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Whether a field of a form is a file, or a list of them. A field without a type may be a file, and Django REST framework describes a file
-/// by its URI.
+/// Whether a field of a form is a file, or a list of them. A field without a type may be a file,
+/// and Django REST framework describes a file by its URI.
 pub(super) fn has_file<'f>(schema: Located<'f>) -> bool {
     let all_parts = |schema: Located<'f>| {
         parts(

@@ -1,7 +1,9 @@
-//! Escapes the values that a template inserts, so that no value can break out of its context in the output.
+//! Escapes the values that a template inserts, so that no value can break out of its context in the
+//! output.
 //!
-//! The right escaping depends on the surrounding text, which MiniJinja does not expose. So each value is first written as JSON between two
-//! control characters, which JSON never contains. [`resolve`] then processes the whole output.
+//! The right escaping depends on the surrounding text, which MiniJinja does not expose. So each
+//! value is first written as JSON between two control characters, which JSON never contains.
+//! [`resolve`] then processes the whole output.
 
 use super::{BodyFormat, TemplateFailure};
 use crate::percent;
@@ -18,15 +20,15 @@ use std::{
 const BEGIN: char = '\u{1}';
 const END: char = '\u{2}';
 
-/// Precedes a value in a template's intermediate output, before escaping, to have the value written as its JSON text even if it is a
-/// string.
+/// Precedes a value in a template's intermediate output, before escaping, to have the value written
+/// as its JSON text even if it is a string.
 const VERBATIM: char = '=';
 
 const DEPTH_MAX: usize = 128;
 const BYTES_PER_FUEL: usize = 64;
 
-/// A MiniJinja environment in strict mode, used only to tell a missing value, which it refuses to format, from the empty result of `{{ a if
-/// b }}`. MiniJinja has no other way to distinguish them.
+/// A MiniJinja environment in strict mode, used only to tell a missing value, which it refuses to
+/// format, from the empty result of `{{ a if b }}`. MiniJinja has no other way to distinguish them.
 static STRICT: LazyLock<Environment<'static>> = LazyLock::new(|| {
     let mut environment = Environment::empty();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -34,7 +36,8 @@ static STRICT: LazyLock<Environment<'static>> = LazyLock::new(|| {
     environment
 });
 
-/// A JSON number that no type of MiniJinja holds exactly. Templates can write it, but not calculate with it.
+/// A JSON number that no type of MiniJinja holds exactly. Templates can write it, but not calculate
+/// with it.
 #[derive(Debug)]
 pub struct JsonNumberText(pub Box<str>);
 
@@ -156,8 +159,8 @@ fn quoted(text: &str) -> String {
     serde_json::to_string(text).expect("a text can be written")
 }
 
-/// Turns a template's intermediate output, in which control characters enclose each inserted value, into the final body. Each value is
-/// escaped for its position in the body.
+/// Turns a template's intermediate output, in which control characters enclose each inserted value,
+/// into the final body. Each value is escaped for its position in the body.
 pub(super) fn resolve(marked: &str, format: BodyFormat) -> Result<String, TemplateFailure> {
     let mut writer = BodyWriter {
         format,

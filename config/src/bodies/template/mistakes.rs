@@ -1,4 +1,5 @@
-//! Finds errors in a body template at load time that MiniJinja would only report while rendering it for a request.
+//! Finds errors in a body template at load time that MiniJinja would only report while rendering it
+//! for a request.
 
 use super::TemplateRole;
 use crate::{PathPattern, RequestVariable, problem::FileMistake, spelling::closest_match};
@@ -26,7 +27,8 @@ static FILTERS: LazyLock<Regex> = LazyLock::new(|| {
         .expect("it is a pattern")
 });
 
-/// Captures header names in `headers[…]` and the names of called methods, and skips other string literals.
+/// Captures header names in `headers[…]` and the names of called methods, and skips other string
+/// literals.
 static LOOKUPS: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#"(?s)\bheaders\s*\[\s*["']([^"']*)["']|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|\bloop\.\w+\(|\.(\w+)\("#)
         .expect("it is a pattern")
@@ -61,8 +63,8 @@ fn tags(source: &str) -> impl Iterator<Item = (usize, &str)> {
         .map(|tag| (tag.start(), tag.as_str()))
 }
 
-/// Returns a mistake for each unknown variable or capture. `names` are the variables that the template does not define itself, with their
-/// attributes.
+/// Returns a mistake for each unknown variable or capture. `names` are the variables that the
+/// template does not define itself, with their attributes.
 pub(super) fn unknown_names(
     source: &str,
     names: &BTreeSet<String>,
@@ -192,13 +194,14 @@ pub(super) fn methods_and_header_names(source: &str) -> impl Iterator<Item = Fil
         })
 }
 
-/// Returns a mistake if a template does not write valid JSON. Only a template without blocks is checked, because only that writes the same
-/// output around its values every time.
+/// Returns a mistake if a template does not write valid JSON. Only a template without blocks is
+/// checked, because only that writes the same output around its values every time.
 pub(super) fn malformed_json(source: &str) -> Option<FileMistake> {
     if source.contains("{%") {
         return None;
     }
-    // Spaces keep the columns. A number and a text each fit in most places, and only a text is a name.
+    // Spaces keep the columns. A number and a text each fit in most places, and only a text is a
+    // name.
     let with_values = |value: &str| {
         let text = TAGS.replace_all(source, |found: &regex::Captures<'_>| {
             let is_name = source[found.get_match().end()..]

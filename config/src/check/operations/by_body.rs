@@ -1,4 +1,5 @@
-//! Checks `operations_by` and `mcp`, which select an operation by the request's body or caller, and builds a route for each operation.
+//! Checks `operations_by` and `mcp`, which select an operation by the request's body or caller, and
+//! builds a route for each operation.
 
 use super::with_settings;
 use crate::{
@@ -69,7 +70,8 @@ pub(in crate::check) fn add(
     route.rules = rules.unless_empty();
 }
 
-/// Whether the route's JSON edits may move a value from the caller's request body into one of these top-level fields.
+/// Whether the route's JSON edits may move a value from the caller's request body into one of these
+/// top-level fields.
 fn moves_into(route: &Route, fields: &[&str]) -> bool {
     let is_deciding = |path: &JsonPath| match &path.0[..] {
         [JsonStep::Name(_), JsonStep::Name(inner), ..] if !inner.eq_ignore_ascii_case("name") => {
@@ -88,7 +90,8 @@ fn moves_into(route: &Route, fields: &[&str]) -> bool {
         .any(|edits| edits.unwrap.is_some() || edits.rename.iter().any(|(_, to)| is_deciding(to)))
 }
 
-/// Returns the route's request changes for an operation with another service. Reports a secret among them that this service would get.
+/// Returns the route's request changes for an operation with another service. Reports a secret
+/// among them that this service would get.
 fn request_for_other_service(
     base: &Route,
     settings: &OperationTable,
@@ -146,7 +149,8 @@ fn selector(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> OperationS
     }
 }
 
-/// Returns why `operations_by` or `mcp` cannot be used on this route, as a message and a hint; `None` if it can.
+/// Returns why `operations_by` or `mcp` cannot be used on this route, as a message and a hint;
+/// `None` if it can.
 fn obstacle(route: &Route, table: &RouteTable) -> Option<(&'static str, &'static str)> {
     let is_hashed = || {
         route

@@ -1,4 +1,5 @@
-//! Warns if a route takes precedence over an API operation that has stricter access rules or limits, so that requests bypass them.
+//! Warns if a route takes precedence over an API operation that has stricter access rules or
+//! limits, so that requests bypass them.
 
 use crate::{
     Route, RouteAction,

@@ -1,7 +1,8 @@
-//! Narrows down which routes with the same path a route has to be compared with in the check for overlaps.
+//! Narrows down which routes with the same path a route has to be compared with in the check for
+//! overlaps.
 //!
-//! Routes that require different values of one header or query parameter count as disjoint, so such pairs are skipped. With a route for
-//! each tenant, that is nearly every pair.
+//! Routes that require different values of one header or query parameter count as disjoint, so such
+//! pairs are skipped. With a route for each tenant, that is nearly every pair.
 
 use crate::{RouteMatcher, ValueMatch};
 use std::collections::HashMap;
@@ -12,7 +13,8 @@ enum Field<'m> {
     Query(&'m str),
 }
 
-/// An index of routes by the exact header and query values that they require. A route is identified by the order in which it was added.
+/// An index of routes by the exact header and query values that they require. A route is identified
+/// by the order in which it was added.
 #[derive(Default)]
 pub(super) struct RoutesByValue<'m> {
     count: usize,
@@ -24,8 +26,9 @@ struct FieldRoutes<'m> {
     by_value: HashMap<&'m str, Vec<usize>>,
     /// The routes that require an exact value of this header or parameter, whichever value it is.
     exact: Vec<usize>,
-    /// The routes that require no exact value of this header or query parameter, among the first `sorted` routes that were added. The list
-    /// is filled on demand, because there may be as many headers and parameters as routes.
+    /// The routes that require no exact value of this header or query parameter, among the first
+    /// `sorted` routes that were added. The list is filled on demand, because there may be as many
+    /// headers and parameters as routes.
     open: Vec<usize>,
     sorted: usize,
 }
@@ -42,7 +45,8 @@ impl<'m> RoutesByValue<'m> {
         self.count += 1;
     }
 
-    /// Returns the positions of the routes that may match the same request as `matcher`, in ascending order. May include false positives.
+    /// Returns the positions of the routes that may match the same request as `matcher`, in
+    /// ascending order. May include false positives.
     pub(super) fn not_excluded_by(
         &mut self,
         matcher: &'m RouteMatcher,

@@ -10,8 +10,8 @@ use crate::{
 /// Keys that providers of all types have.
 const COMMON: [&str; 3] = ["type", "plan", "mode"];
 
-/// Reports keys of an `[auth.NAME]` table that belong to another type of provider: they would be ignored, although the operator relies on
-/// them.
+/// Reports keys of an `[auth.NAME]` table that belong to another type of provider: they would be
+/// ignored, although the operator relies on them.
 pub(super) fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut ConfigReader<'_>) {
     const TOKEN: &[&str] = &[
         "header",

@@ -1,7 +1,8 @@
-//! Builds the route at which callers poll the status of a request that they sent with `Prefer: respond-async`.
+//! Builds the route at which callers poll the status of a request that they sent with
+//! `Prefer: respond-async`.
 //!
-//! Its path lies under the literal prefix of the original route's path, so that whatever directs callers to the original route also directs
-//! them to the status route.
+//! Its path lies under the literal prefix of the original route's path, so that whatever directs
+//! callers to the original route also directs them to the status route.
 
 use crate::{
     DirectResponse, Enqueue, Expression, Input, PathPattern, PathSegment, Route, RouteAction,
@@ -12,8 +13,8 @@ use crate::{
 use http::{HeaderValue, Method};
 use std::sync::Arc;
 
-/// Returns the path at which callers ask for the status of a route's queued requests, up to the slash before the ticket. Its last segment
-/// tells routes with the same prefix apart.
+/// Returns the path at which callers ask for the status of a route's queued requests, up to the
+/// slash before the ticket. Its last segment tells routes with the same prefix apart.
 pub(super) fn status_path(id: &RouteId, path: &PathPattern) -> Arc<str> {
     let fixed = path.segments.iter().map_while(|segment| match segment {
         PathSegment::Literal(text) if !text.is_empty() => Some(format!("/{text}")),
@@ -41,8 +42,8 @@ pub(in crate::check) fn add_status_routes(routes: &mut Vec<Arc<Route>>) {
     }
 }
 
-/// Builds the route at which callers poll the status of requests that the route `of` has queued. It admits the same callers, and does not
-/// count against their limits.
+/// Builds the route at which callers poll the status of requests that the route `of` has queued. It
+/// admits the same callers, and does not count against their limits.
 fn status_route(of: &Route) -> Option<Route> {
     let path = of.enqueue.as_ref()?.status_path.as_ref()?;
     let fixed = path

@@ -381,7 +381,8 @@ fn broker_at(url: &Uri, has_tls: bool, address: &str) -> Option<Broker> {
     })
 }
 
-/// Parses a Service Bus connection string. The error continues the sentence "the connection string …", and quotes nothing of the string.
+/// Parses a Service Bus connection string. The error continues the sentence "the connection string
+/// …", and quotes nothing of the string.
 fn read_connection_string(
     text: &str,
     entity: Option<&str>,

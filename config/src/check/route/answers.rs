@@ -1,4 +1,5 @@
-//! Checks `respond`, `files`, `errors`, `response.links` and `response.cookies` against the other keys of their route.
+//! Checks `respond`, `files`, `errors`, `response.links` and `response.cookies` against the other
+//! keys of their route.
 
 use crate::{
     DirectResponse, PathPattern,
@@ -36,7 +37,8 @@ pub(in crate::check) fn unrouted_answers(
             parse_path("/**").ok().as_ref(),
             r,
         );
-        // The values may name captures, which only routes have. These have warned of what else looks like a placeholder.
+        // The values may name captures, which only routes have. These have warned of what else
+        // looks like a placeholder.
         if r.problems.errors() == errors {
             r.problems.truncate(count);
         }

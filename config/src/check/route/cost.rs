@@ -17,14 +17,16 @@ use crate::{
 use http::HeaderName;
 use std::sync::Arc;
 
-/// The fixed cost that a route's requests count against its limits, and the settings for a cost that the response reports, if any.
+/// The fixed cost that a route's requests count against its limits, and the settings for a cost
+/// that the response reports, if any.
 type CheckedCost = (u64, Option<Arc<ReportedCost>>);
 
 /// A limit, and one text by which `cost.limit` can name it.
 type WrittenLimit = (Arc<str>, Arc<Limit>);
 
-/// Pairs the `limits` that were resolved from `entries` with their texts: an inline limit with its entry, and any other with its name and
-/// with each `PREFIX*` that matches it. The two lists differ in length if an entry is such a pattern.
+/// Pairs the `limits` that were resolved from `entries` with their texts: an inline limit with its
+/// entry, and any other with its name and with each `PREFIX*` that matches it. The two lists differ
+/// in length if an entry is such a pattern.
 pub(in crate::check) fn written_limits(
     entries: &[Spanned<Arc<str>>],
     limits: &[Arc<Limit>],
@@ -54,7 +56,8 @@ pub(in crate::check) fn written_limits(
     written
 }
 
-/// Checks `cost` of a route, and returns its fixed and its reported cost. `limits` is `None` if the route's limits have errors.
+/// Checks `cost` of a route, and returns its fixed and its reported cost. `limits` is `None` if the
+/// route's limits have errors.
 pub(super) fn of_route(
     table: &RouteTable,
     limits: Option<&[Arc<Limit>]>,
@@ -81,8 +84,8 @@ pub(super) fn of_route(
     (1, reported(cost, table.cost.at, &written, checks_names, r))
 }
 
-/// Checks `cost` of an operation, which defaults to that of its route. `limits` and `written` have the limits of both the route and the
-/// operation.
+/// Checks `cost` of an operation, which defaults to that of its route. `limits` and `written` have
+/// the limits of both the route and the operation.
 pub(in crate::check) fn of_operation(
     own: Option<&Spanned<CostChoice>>,
     table: &RouteTable,

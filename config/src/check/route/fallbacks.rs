@@ -56,8 +56,8 @@ pub(in crate::check) fn read(
     fallbacks
 }
 
-/// Reports settings that keep `fallback` from working on a fully built route, or on one of its API versions and operations. `at` is the
-/// location of the route's `match`.
+/// Reports settings that keep `fallback` from working on a fully built route, or on one of its API
+/// versions and operations. `at` is the location of the route's `match`.
 pub(in crate::check) fn check(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     let all = [route]
         .into_iter()

@@ -11,7 +11,8 @@ use crate::{
     source_text::{Span, Spanned},
 };
 
-/// Returns the template of `request.path`, in which each name is a capture of `path` or else a value of the caller.
+/// Returns the template of `request.path`, in which each name is a capture of `path` or else a
+/// value of the caller.
 pub(super) fn path_template(
     written: &Spanned<PathTemplateText>,
     path: Option<&PathPattern>,
@@ -143,7 +144,8 @@ pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>)
     }
 }
 
-/// Warns of a version, an operation or a fallback whose own path lacks the value that keeps the route's callers apart.
+/// Warns of a version, an operation or a fallback whose own path lacks the value that keeps the
+/// route's callers apart.
 fn warn_of_replaced_path(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     for inner in [route]
         .into_iter()

@@ -1,5 +1,5 @@
-//! Splits a route with several matches into one route table per match, applies `path_case` to `path_regex`, and adds the named groups of
-//! `path_regex` to each path as captures.
+//! Splits a route with several matches into one route table per match, applies `path_case` to
+//! `path_regex`, and adds the named groups of `path_regex` to each path as captures.
 
 use crate::{
     MatchList, PathGroups,

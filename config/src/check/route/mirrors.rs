@@ -12,7 +12,8 @@ use std::sync::Arc;
 /// The maximum number of mirrors of one route.
 const MIRRORS_MAX: usize = 8;
 
-/// Checks `mirror` of a route and returns its mirrors. `services` are those that the route forwards to.
+/// Checks `mirror` of a route and returns its mirrors. `services` are those that the route forwards
+/// to.
 pub(super) fn of_route(
     route: &RouteTable,
     services: &[&Arc<ServiceConfig>],

@@ -1,4 +1,5 @@
-//! Finds secrets that are meant for a route's own service, and that another of its destinations would get.
+//! Finds secrets that are meant for a route's own service, and that another of its destinations
+//! would get.
 
 use crate::{
     Fallback, HeaderEditValue, JsonSetValue, KEY_HEADERS, LimitMode, RequestRewrite, Route,
@@ -8,7 +9,8 @@ use crate::{
     source_text::Span,
 };
 
-/// Warns of each kind of secret that may reach another service, once for a route with its versions and operations.
+/// Warns of each kind of secret that may reach another service, once for a route with its versions
+/// and operations.
 pub(super) fn warn(route: &Route, table: &RouteTable, at: Span, r: &mut ConfigReader<'_>) {
     let all = || {
         [route]
@@ -77,7 +79,8 @@ fn mirrored_secret(route: &Route) -> Option<String> {
     ))
 }
 
-/// Describes a destination of `inner` that gets the path which `owner` has made for its own service.
+/// Describes a destination of `inner` that gets the path which `owner` has made for its own
+/// service.
 fn passed_path(owner: &Route, inner: &Route) -> Option<String> {
     let has_own_path = |name| {
         inner
@@ -101,7 +104,8 @@ fn passed_path(owner: &Route, inner: &Route) -> Option<String> {
     })
 }
 
-/// Describes a header in which callers send their key for the route's service, and that passes to a fallback with a key of its own.
+/// Describes a header in which callers send their key for the route's service, and that passes to a
+/// fallback with a key of its own.
 fn callers_key(route: &Route, fallback: &Fallback) -> Option<String> {
     fn key_header(service: &ServiceConfig) -> &str {
         service
@@ -133,8 +137,8 @@ fn callers_key(route: &Route, fallback: &Fallback) -> Option<String> {
     })
 }
 
-/// Returns the name of a header, query parameter or JSON field that the rewrite `earlier` sets to a secret, and that the later rewrite
-/// `own` neither replaces nor removes.
+/// Returns the name of a header, query parameter or JSON field that the rewrite `earlier` sets to a
+/// secret, and that the later rewrite `own` neither replaces nor removes.
 pub(in crate::check) fn passed_secret(
     earlier: &RequestRewrite,
     own: &RequestRewrite,

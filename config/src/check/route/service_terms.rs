@@ -1,5 +1,6 @@
-//! Works out the deadlines, retries and OpenAPI document for a service that a version, an operation or a fallback names. What the route
-//! does not write comes from that service, as it would on a route of its own.
+//! Works out the deadlines, retries and OpenAPI document for a service that a version, an operation
+//! or a fallback names. What the route does not write comes from that service, as it would on a
+//! route of its own.
 
 use crate::{
     Route, ServiceConfig,
@@ -34,7 +35,8 @@ impl<'t> Overrides<'t> {
         }
     }
 
-    /// Returns the deadlines and retries at `service`. Its document depends on the path that it gets, and is added later.
+    /// Returns the deadlines and retries at `service`. Its document depends on the path that it
+    /// gets, and is added later.
     pub(in crate::check) fn at(
         self,
         service: &Arc<ServiceConfig>,

@@ -1,4 +1,5 @@
-//! Shared empty values for the groups of settings that most routes do not set, so that these routes need no allocation of their own.
+//! Shared empty values for the groups of settings that most routes do not set, so that these routes
+//! need no allocation of their own.
 
 use crate::{AccessRules, NetworkRules, RequestRewrite, ResponseRewrite, RouteImportance};
 use std::sync::{Arc, LazyLock};

@@ -1,4 +1,5 @@
-//! Decides whether requests that a change moves from one route to another become open, or lose some of their protection.
+//! Decides whether requests that a change moves from one route to another become open, or lose some
+//! of their protection.
 
 use crate::{GatewayConfig, Guard, Route};
 use std::sync::Arc;
@@ -19,8 +20,8 @@ pub(super) enum Loss {
 }
 
 impl Judge<'_> {
-    /// Whether a route has any access restriction that it could lose in the way being checked for: by being opened to all, or by being
-    /// weakened.
+    /// Whether a route has any access restriction that it could lose in the way being checked for:
+    /// by being opened to all, or by being weakened.
     pub(super) fn can_lose(self, was: &Route) -> bool {
         if self.loss == Loss::Opened {
             was.protection().is_protected()
@@ -50,8 +51,8 @@ impl Judge<'_> {
         self.is_loss(was, is) && self.lacking(was, is) != [Guard::Operations]
     }
 
-    /// Returns the access checks of the old route `was` that the new route `is` lacks. A catch-all error for paths without a route does not
-    /// count, nor does a change within an auth provider.
+    /// Returns the access checks of the old route `was` that the new route `is` lacks. A catch-all
+    /// error for paths without a route does not count, nor does a change within an auth provider.
     fn lacking(self, was: &Route, is: &Route) -> Vec<Guard> {
         let names = |route: &Route| {
             (
@@ -80,8 +81,9 @@ impl Judge<'_> {
         all.iter().copied().filter(counts).collect()
     }
 
-    /// Formats the report entry for requests that lose access checks: the id of the old route `was`, and that of the new route `is` if it
-    /// differs. The entries for routes that become open to every caller are stored with the configuration change.
+    /// Formats the report entry for requests that lose access checks: the id of the old route
+    /// `was`, and that of the new route `is` if it differs. The entries for routes that become open
+    /// to every caller are stored with the configuration change.
     pub(super) fn text(self, was: &Route, is: &Route) -> Arc<str> {
         let routes = if was.id == is.id {
             was.id.to_string()

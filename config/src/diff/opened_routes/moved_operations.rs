@@ -1,8 +1,8 @@
-//! Finds requests that lose protection because a configuration change moves them from or to an OpenAPI operation whose access checks differ
-//! from its route's.
+//! Finds requests that lose protection because a configuration change moves them from or to an
+//! OpenAPI operation whose access checks differ from its route's.
 //!
-//! Such a route is compared in pieces, one for each operation. When compared with another route, each piece has the precedence of its
-//! route.
+//! Such a route is compared in pieces, one for each operation. When compared with another route,
+//! each piece has the precedence of its route.
 
 use super::{judge::Judge, moved_requests::Move};
 use crate::{
@@ -13,13 +13,15 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// A subset of a route's requests, with the route or API operation whose access checks apply to them.
+/// A subset of a route's requests, with the route or API operation whose access checks apply to
+/// them.
 struct Piece<'g> {
     matcher: RouteMatcher,
     guard: &'g Route,
 }
 
-/// Returns the pairs of routes or operations between which requests move and lose protection, or `None` if there are too many to compare.
+/// Returns the pairs of routes or operations between which requests move and lose protection, or
+/// `None` if there are too many to compare.
 pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
     let Judge { old, new, .. } = judge;
     let is_mixed = |route: &Route| {
@@ -120,8 +122,8 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
     Some(moved)
 }
 
-/// Splits a route's requests into subsets by API version and operation. If the route enforces an OpenAPI document, there is no subset for
-/// requests that match no operation.
+/// Splits a route's requests into subsets by API version and operation. If the route enforces an
+/// OpenAPI document, there is no subset for requests that match no operation.
 fn pieces(route: &Route) -> Vec<Piece<'_>> {
     let versions = route
         .versions
@@ -153,7 +155,8 @@ fn pieces(route: &Route) -> Vec<Piece<'_>> {
         .collect()
 }
 
-/// Returns the matchers of the operations in the same API version that take precedence over `piece`, a subset of a route's requests.
+/// Returns the matchers of the operations in the same API version that take precedence over
+/// `piece`, a subset of a route's requests.
 fn winning_over<'p>(
     piece: &'p Piece<'_>,
     all: &'p [Piece<'_>],
@@ -167,8 +170,8 @@ fn winning_over<'p>(
     all.iter().filter(wins).map(|other| &other.matcher)
 }
 
-/// Whether `piece`, a subset of the requests of the new route `is`, had the same id and match in the old route `was`. `opened_routes` then
-/// already compares their access checks by id.
+/// Whether `piece`, a subset of the requests of the new route `is`, had the same id and match in
+/// the old route `was`. `opened_routes` then already compares their access checks by id.
 fn is_judged_by_id(piece: &Piece<'_>, was: &Route, is: &Route) -> bool {
     let is_it = |earlier: &Arc<Route>| {
         earlier.id == piece.guard.id

@@ -1,8 +1,10 @@
-//! Finds requests that a configuration change moves from a protected route to an open one, because the match of either route has changed.
+//! Finds requests that a configuration change moves from a protected route to an open one, because
+//! the match of either route has changed.
 //!
-//! Requests are not enumerated. Each request that both routes match must either have gone to a route with higher precedence than the
-//! protected one before, or go to a route with higher precedence than the open one now. Where that cannot be proved, as with two different
-//! regular expressions, the requests count as moved.
+//! Requests are not enumerated. Each request that both routes match must either have gone to a
+//! route with higher precedence than the protected one before, or go to a route with higher
+//! precedence than the open one now. Where that cannot be proved, as with two different regular
+//! expressions, the requests count as moved.
 
 use super::judge::{Judge, Loss};
 use crate::{
@@ -14,10 +16,12 @@ use crate::{
 };
 use std::{borrow::Cow, cell::OnceCell, collections::HashSet};
 
-/// A pair of a protected route in the old configuration and the less protected route in the new one that takes over some of its requests.
+/// A pair of a protected route in the old configuration and the less protected route in the new one
+/// that takes over some of its requests.
 pub(super) type Move<'g> = (&'g Route, &'g Route);
 
-/// Returns the pairs of routes between which requests move and lose protection, or `None` if too many routes overlap to compare them all.
+/// Returns the pairs of routes between which requests move and lose protection, or `None` if too
+/// many routes overlap to compare them all.
 pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
     let Judge { old, new, .. } = judge;
     let (old_routes, new_routes) = crate::diff::routes_that_may_differ(old, new);
@@ -59,8 +63,8 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
     let after = || after.get_or_init(|| RouteIndex::new(&near(new, &changed)));
     let mut moves = Vec::new();
     let mut steps = 0;
-    // The index finds the routes whose host is the same or less specific. One with a more specific host wins for as long as it stays, so
-    // it matters only if it has changed itself.
+    // The index finds the routes whose host is the same or less specific. One with a more specific
+    // host wins for as long as it stays, so it matters only if it has changed itself.
     for (route, is_narrowed) in narrowed
         .iter()
         .map(|it| (*it, true))
@@ -78,7 +82,8 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
             } else {
                 (other, route)
             };
-            // A new site with endpoints of its own exposes nothing of the protected routes whose paths it also has.
+            // A new site with endpoints of its own exposes nothing of the protected routes whose
+            // paths it also has.
             let is_same_site =
                 is_narrowed || *host == was.matcher.host || was.shares_endpoints_with(is);
             let earlier = if is_narrowed {
@@ -126,7 +131,8 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
     Some(moves)
 }
 
-/// Returns the routes that may share requests with a `changed` one, judging by the first path segment. That usually excludes nearly all.
+/// Returns the routes that may share requests with a `changed` one, judging by the first path
+/// segment. That usually excludes nearly all.
 fn near<'g>(gateway: &'g GatewayConfig, changed: &[&Route]) -> Vec<&'g Route> {
     fn first(route: &Route) -> Option<Cow<'_, str>> {
         route

@@ -22,8 +22,8 @@ const FILES_MAX: usize = 5000;
 const FILE_SIZE_MAX: usize = 128 << 20;
 
 impl JsonFiles {
-    /// Reads the file that the configuration names as `written` at `at`, with all files that it refers to. Returns `None` after an error,
-    /// and if files are not available to this check.
+    /// Reads the file that the configuration names as `written` at `at`, with all files that it
+    /// refers to. Returns `None` after an error, and if files are not available to this check.
     pub fn read(written: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<Self> {
         let main = without_dots(Path::new(written));
         let path = r.resolve_public(written, at)?;

@@ -23,12 +23,15 @@ const WARNINGS_MAX: usize = 20;
 section! {
     /// Validation of request bodies.
     ValidateTable {
-        /// JSON Schema file, in JSON or YAML, that request bodies must match. `$ref` may refer to other local files.
+        /// JSON Schema file, in JSON or YAML, that request bodies must match. `$ref` may refer to
+        /// other local files.
         schema: NamedFiles = required,
-        /// Whether validation is enforced. `shadow` admits invalid requests, and only counts and logs them.
+        /// Whether validation is enforced. `shadow` admits invalid requests, and only counts and
+        /// logs them.
         mode: LimitMode = "enforce",
-        /// How strictly the schema keyword `format` is validated. `lenient` accepts values as frameworks and browsers write them, such as
-        /// times without an offset; `strict` follows the standards; `none` skips the check. A table sets this per format, as in
+        /// How strictly the schema keyword `format` is validated. `lenient` accepts values as
+        /// frameworks and browsers write them, such as times without an offset; `strict` follows
+        /// the standards; `none` skips the check. A table sets this per format, as in
         /// `{ default = "strict", email = "none" }`.
         formats: FormatRules = "lenient",
     }
@@ -37,20 +40,25 @@ section! {
 section! {
     /// An OpenAPI document.
     OpenApiTable {
-        /// File with an OpenAPI 3.0 to 3.2 document, in JSON or YAML. `$ref` may refer to other local files.
+        /// File with an OpenAPI 3.0 to 3.2 document, in JSON or YAML. `$ref` may refer to other
+        /// local files.
         file: NamedFiles = required,
-        /// Whether validation is enforced. `shadow` admits invalid requests, and only counts and logs them.
+        /// Whether validation is enforced. `shadow` admits invalid requests, and only counts and
+        /// logs them.
         mode: LimitMode = "enforce",
-        /// Prefix of all paths in the OpenAPI document, such as `/api/v1`. Default: the path of the document's first server.
+        /// Prefix of all paths in the OpenAPI document, such as `/api/v1`. Default: the path of the
+        /// document's first server.
         base_path: SharedStr,
-        /// Whether OpenAPI validation also checks form bodies, and patterns with lookahead, lookbehind or backreferences.
+        /// Whether OpenAPI validation also checks form bodies, and patterns with lookahead,
+        /// lookbehind or backreferences.
         thorough: bool = false,
-        /// How strictly the schema keyword `format` is validated. `lenient` accepts values as frameworks and browsers write them, such as
-        /// times without an offset; `strict` follows the standards; `none` skips the check. A table sets this per format, as in
+        /// How strictly the schema keyword `format` is validated. `lenient` accepts values as
+        /// frameworks and browsers write them, such as times without an offset; `strict` follows
+        /// the standards; `none` skips the check. A table sets this per format, as in
         /// `{ default = "strict", email = "none" }`.
         formats: FormatRules = "lenient",
-        /// Parameters at the end of a path that may contain slashes although the OpenAPI document does not say so, such as FastAPI's
-        /// `{name:path}`.
+        /// Parameters at the end of a path that may contain slashes although the OpenAPI document
+        /// does not say so, such as FastAPI's `{name:path}`.
         multi_segment: OneOrMany<SharedStr> = [],
     }
 }
@@ -79,7 +87,8 @@ impl ConfigValue for NamedFiles {
     }
 }
 
-/// Reads `formats`, the strictness of JSON Schema `format` checks: one keyword for all formats, or a table by format.
+/// Reads `formats`, the strictness of JSON Schema `format` checks: one keyword for all formats, or
+/// a table by format.
 impl ConfigValue for FormatRules {
     fn schema() -> ValueSchema {
         ValueSchema::Any(vec![
@@ -119,7 +128,8 @@ impl ConfigValue for FormatRules {
     }
 }
 
-/// Reads a route's `validate`: the name of a JSON Schema file, such as `"order.json"`, or a table of settings.
+/// Reads a route's `validate`: the name of a JSON Schema file, such as `"order.json"`, or a table
+/// of settings.
 impl ConfigValue for BodyValidation {
     fn schema() -> ValueSchema {
         ValueSchema::Any(vec![NamedFiles::schema(), ValidateTable::schema()])
@@ -172,7 +182,8 @@ impl ConfigValue for BodyValidation {
     }
 }
 
-/// Compiles an OpenAPI document. Warnings about parts that are not validated point to the first mention of the file.
+/// Compiles an OpenAPI document. Warnings about parts that are not validated point to the first
+/// mention of the file.
 pub fn compile_document(
     written: &str,
     files: &JsonFiles,
@@ -249,7 +260,8 @@ pub fn compile_document(
     Some(document)
 }
 
-/// The value of an `openapi` key: the name of an OpenAPI file, such as `"orders.yaml"`, a table of settings, or `"none"`.
+/// The value of an `openapi` key: the name of an OpenAPI file, such as `"orders.yaml"`, a table of
+/// settings, or `"none"`.
 #[derive(Clone, Debug)]
 pub struct OpenApiChoice(pub(crate) Option<OpenApiUse>);
 

@@ -18,10 +18,12 @@ use http::{HeaderName, HeaderValue};
 use std::{io::ErrorKind, path::PathBuf, sync::Arc};
 use toml::de::DeValue;
 
-/// Maximum size of a custom error body. Each node holds it in memory, and copies it for each response.
+/// Maximum size of a custom error body. Each node holds it in memory, and copies it for each
+/// response.
 pub const PAGE_MAX: usize = 256 << 10;
 
-/// Defines a type that is read from one of several keywords, and holds the value that the keyword stands for.
+/// Defines a type that is read from one of several keywords, and holds the value that the keyword
+/// stands for.
 macro_rules! keyword {
     ($(#[doc = $doc:literal])* $name:ident($type:ty) { $($word:literal => $value:expr),* }) => {
         $(#[doc = $doc])*
@@ -51,8 +53,8 @@ keyword! {
     LinkRule(LinkRewrite) { "keep" => LinkRewrite::Keep, "rewrite" => LinkRewrite::All, "redirects" => LinkRewrite::Redirects }
 }
 keyword! {
-    /// The value of `fallback_for` or `login_for`: whether the fallback file or login redirect applies to all requests, or only to those
-    /// for a web page.
+    /// The value of `fallback_for` or `login_for`: whether the fallback file or login redirect
+    /// applies to all requests, or only to those for a web page.
     PagesOrAll(bool) { "pages" => false, "all" => true }
 }
 keyword! {
@@ -70,13 +72,16 @@ keyword! {
 section! {
     /// Attributes for the cookies that endpoints set.
     CookiesTable {
-        /// Whether to add `Secure` to the endpoint's cookies, so that browsers send them only over HTTPS.
+        /// Whether to add `Secure` to the endpoint's cookies, so that browsers send them only over
+        /// HTTPS.
         secure: bool = false,
         /// Whether to add `HttpOnly` to the endpoint's cookies, so that scripts cannot read them.
         http_only: bool = false,
-        /// `SameSite` attribute for the endpoint's cookies, replacing any that they have. `none` requires `secure`.
+        /// `SameSite` attribute for the endpoint's cookies, replacing any that they have. `none`
+        /// requires `secure`.
         same_site: SameSite,
-        /// Names of cookies whose attributes are left unchanged, such as a CSRF cookie that scripts must read.
+        /// Names of cookies whose attributes are left unchanged, such as a CSRF cookie that scripts
+        /// must read.
         except: OneOrMany<SharedStr> = [],
     }
 }
@@ -112,25 +117,32 @@ impl ConfigValue for CookiesChoice {
 section! {
     /// Static files served from a directory.
     FilesTable {
-        /// Directory on each node from which static files are served. A relative path is resolved against the directory of this file or, in
-        /// a document, of the node's own configuration file.
+        /// Directory on each node from which static files are served. A relative path is resolved
+        /// against the directory of this file or, in a document, of the node's own configuration
+        /// file.
         folder: ServedDirectory = required,
-        /// Name of the index file that is served for a directory; `""` turns this off. Directory listings are never served.
+        /// Name of the index file that is served for a directory; `""` turns this off. Directory
+        /// listings are never served.
         index: SharedStr = "index.html",
-        /// File in `directory` that is served when the requested file does not exist, such as `index.html` for a single-page application.
+        /// File in `directory` that is served when the requested file does not exist, such as
+        /// `index.html` for a single-page application.
         fallback: SharedStr,
-        /// Which requests for missing files get the `fallback` file. `pages`: paths with the file extension of a script, image or similar
-        /// asset get 404 instead. `all`: they get the fallback too.
+        /// Which requests for missing files get the `fallback` file. `pages`: paths with the file
+        /// extension of a script, image or similar asset get 404 instead. `all`: they get the
+        /// fallback too.
         fallback_for: PagesOrAll = "pages",
-        /// File extensions to try when a path matches no file: with `".html"`, `/about` serves `about.html`.
+        /// File extensions to try when a path matches no file: with `".html"`, `/about` serves
+        /// `about.html`.
         endings: OneOrMany<SharedStr> = [],
-        /// Whether a precompressed `NAME.zst`, `NAME.br` or `NAME.gz` next to a file is served instead of it to callers that accept that
-        /// encoding.
+        /// Whether a precompressed `NAME.zst`, `NAME.br` or `NAME.gz` next to a file is served
+        /// instead of it to callers that accept that encoding.
         precompressed: bool = false,
-        /// On a route with both files and a service: how methods other than GET and HEAD are handled if the path matches a file. `forward`
-        /// sends the request to the service; `refuse` returns 405.
+        /// On a route with both files and a service: how methods other than GET and HEAD are
+        /// handled if the path matches a file. `forward` sends the request to the service; `refuse`
+        /// returns 405.
         other_methods: OtherMethodsRule = "forward",
-        /// Response headers for static files, such as `cache-control`. They are not added to responses from the route's service.
+        /// Response headers for static files, such as `cache-control`. They are not added to
+        /// responses from the route's service.
         headers: SpannedMap<HeaderValueText> = {},
     }
 }
@@ -269,8 +281,8 @@ fn file_header(name: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<He
     Some(header)
 }
 
-/// Checks the name of a file within a served directory, and returns it without a leading slash. Reports empty segments and those that begin
-/// with a dot.
+/// Checks the name of a file within a served directory, and returns it without a leading slash.
+/// Reports empty segments and those that begin with a dot.
 fn file_below(written: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let path = written.strip_prefix('/').unwrap_or(written);
     if path
@@ -292,15 +304,19 @@ fn file_below(written: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<
 }
 
 section! {
-    /// A custom error body. The placeholders `{status}`, `{code}`, `{title}` and `{request_id}` in it are replaced.
+    /// A custom error body. The placeholders `{status}`, `{code}`, `{title}` and `{request_id}` in
+    /// it are replaced.
     ErrorPageTable {
-        /// Body of the error response. It may contain the placeholders `{status}`, `{code}`, `{title}` and `{request_id}`.
+        /// Body of the error response. It may contain the placeholders `{status}`, `{code}`,
+        /// `{title}` and `{request_id}`.
         body: SharedStr,
         /// Text file of up to 256 KiB with the body of the error response, instead of `body`.
         file: PageFile,
-        /// `Content-Type` of the error response. Default: derived from the extension of `file`, otherwise plain text.
+        /// `Content-Type` of the error response. Default: derived from the extension of `file`,
+        /// otherwise plain text.
         content_type: HeaderValueText,
-        /// Whether this error body also replaces the body of responses with this status that come from an endpoint.
+        /// Whether this error body also replaces the body of responses with this status that come
+        /// from an endpoint.
         endpoint: bool = false,
     }
 }
@@ -329,7 +345,8 @@ impl ConfigValue for PageFile {
     }
 }
 
-/// The value of an `errors` key: custom error bodies by status, class or error code. `None` for an empty table.
+/// The value of an `errors` key: custom error bodies by status, class or error code. `None` for an
+/// empty table.
 #[derive(Clone, Debug)]
 pub(crate) struct ErrorsChoice(pub(crate) Option<Arc<ErrorPages>>);
 

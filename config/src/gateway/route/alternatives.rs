@@ -1,4 +1,5 @@
-//! A route's alternatives for handling a request: operations that the request body or the caller selects, and failover services.
+//! A route's alternatives for handling a request: operations that the request body or the caller
+//! selects, and failover services.
 
 use crate::{
     AccessRules, BodyTemplate, Deadlines, ForwardAction, NetworkRules, PathRewrite,
@@ -7,17 +8,21 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// The name of the catch-all entry in a route's `operations`, which gets the requests that match no other operation.
+/// The name of the catch-all entry in a route's `operations`, which gets the requests that match no
+/// other operation.
 pub const OTHER_OPERATIONS: &str = "*";
 
-/// A failover service, which gets a request after the route's service or the previous fallback has failed.
+/// A failover service, which gets a request after the route's service or the previous fallback has
+/// failed.
 #[derive(Clone, Debug)]
 pub struct Fallback {
     pub service: Arc<ServiceConfig>,
-    /// Changes to the request when it goes to this failover service, applied after those of the route.
+    /// Changes to the request when it goes to this failover service, applied after those of the
+    /// route.
     pub request: RequestRewrite,
     pub after_timeout: bool,
-    /// The statuses of the service before it that lead to this fallback. `None` stands for 429 and 5xx.
+    /// The statuses of the service before it that lead to this fallback. `None` stands for 429 and
+    /// 5xx.
     pub statuses: Option<Vec<u16>>,
     pub(crate) terms: ServiceTerms,
 }
@@ -42,7 +47,8 @@ impl Fallback {
 }
 
 impl PartialEq for Fallback {
-    /// Compares fallbacks with their services by name. As in a route, a change within the service does not count.
+    /// Compares fallbacks with their services by name. As in a route, a change within the service
+    /// does not count.
     fn eq(&self, other: &Self) -> bool {
         (&self.service.name, &self.request, self.after_timeout)
             == (&other.service.name, &other.request, other.after_timeout)
@@ -50,7 +56,8 @@ impl PartialEq for Fallback {
     }
 }
 
-/// The operations of a route that a request's body or caller selects (`operations_by` or `mcp`), with one variant of the route for each.
+/// The operations of a route that a request's body or caller selects (`operations_by` or `mcp`),
+/// with one variant of the route for each.
 #[derive(Clone, Debug)]
 pub struct BodyOperations {
     pub by: OperationSelector,
@@ -113,8 +120,8 @@ impl BodyOperations {
         !self.routes.is_empty() && self.position(None).is_none()
     }
 
-    /// Returns the position in `routes` of the operation that `value` selects. A missing or unknown value
-    /// selects the catch-all operation `*`, if there is one.
+    /// Returns the position in `routes` of the operation that `value` selects. A missing or unknown
+    /// value selects the catch-all operation `*`, if there is one.
     pub fn position(&self, value: Option<&str>) -> Option<usize> {
         self.names()
             .position(|name| Some(name) == value)
@@ -164,7 +171,8 @@ impl Route {
             .is_some_and(|by| by.identity().is_none())
     }
 
-    /// Returns the values of the caller's identity that choose the operation, or the path at the route's service or a fallback.
+    /// Returns the values of the caller's identity that choose the operation, or the path at the
+    /// route's service or a fallback.
     pub fn choosing_values(&self) -> impl Iterator<Item = &ValueTemplatePart> {
         let requests = self
             .fallbacks()
@@ -190,8 +198,8 @@ impl Route {
         self.rules.as_ref().is_some_and(|rules| rules.is_mcp)
     }
 
-    /// Returns the routes for this route's operations, from an OpenAPI document or `operations_by` or `mcp`. A route has at most one of the two
-    /// kinds.
+    /// Returns the routes for this route's operations, from an OpenAPI document or `operations_by`
+    /// or `mcp`. A route has at most one of the two kinds.
     pub fn operation_routes(&self) -> &[Arc<Self>] {
         let of_document = self
             .operations
@@ -202,7 +210,8 @@ impl Route {
             .unwrap_or_default()
     }
 
-    /// Returns the OpenAPI document of a fallback's or an operation's own service. It validates requests, and chooses no settings.
+    /// Returns the OpenAPI document of a fallback's or an operation's own service. It validates
+    /// requests, and chooses no settings.
     pub fn service_document(&self) -> Option<&Arc<RouteDocument>> {
         self.rules.as_ref()?.service_document.as_ref()
     }
@@ -225,8 +234,9 @@ impl Route {
         route
     }
 
-    /// Returns a copy of the route with another service, and without versions and operations. Versions, fallbacks and operations with a
-    /// service are all made from it, so none has a setting of the route's own service.
+    /// Returns a copy of the route with another service, and without versions and operations.
+    /// Versions, fallbacks and operations with a service are all made from it, so none has a
+    /// setting of the route's own service.
     pub(crate) fn with_service(
         &self,
         service: &Arc<ServiceConfig>,

@@ -1,4 +1,5 @@
-//! A route's response settings in addition to its action: static files, custom error pages, and cookie attributes.
+//! A route's response settings in addition to its action: static files, custom error pages, and
+//! cookie attributes.
 
 use crate::{ErrorCode, Revision};
 use serde::{Serialize, Serializer};
@@ -12,17 +13,20 @@ pub struct FileDirectory {
     pub directory: PathBuf,
     /// The name of the index file that is served for a directory.
     pub index: Option<Arc<str>>,
-    /// The static file that is served when the requested file does not exist, relative to `directory`.
+    /// The static file that is served when the requested file does not exist, relative to
+    /// `directory`.
     pub fallback: Option<Arc<str>>,
-    /// Whether every request for a missing file gets `fallback`, and not only those for pages. This and the following fields are serialized
-    /// only if set, so that nodes of earlier versions compute the same revision.
+    /// Whether every request for a missing file gets `fallback`, and not only those for pages. This
+    /// and the following fields are serialized only if set, so that nodes of earlier versions
+    /// compute the same revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fallback_for_all: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub endings: Vec<Arc<str>>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub precompressed: bool,
-    /// Whether a request for a static file with a method other than GET or HEAD gets 405 instead of being forwarded to the service.
+    /// Whether a request for a static file with a method other than GET or HEAD gets 405 instead of
+    /// being forwarded to the service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_other_methods: bool,
     #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "header_map")]
@@ -55,12 +59,15 @@ pub struct CookieFlags {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ErrorPages(pub(crate) Vec<(ErrorSelector, ErrorPage)>);
 
-/// The errors to which a custom error page applies: one error code, one status, or a class of statuses.
+/// The errors to which a custom error page applies: one error code, one status, or a class of
+/// statuses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ErrorSelector {
-    /// The error code with which shoal rejects a request, such as `E4290` for an exceeded rate limit.
+    /// The error code with which shoal rejects a request, such as `E4290` for an exceeded rate
+    /// limit.
     Code(ErrorCode),
-    /// A well-formed error code that this release does not have, perhaps one of a later release. It matches no error.
+    /// A well-formed error code that this release does not have, perhaps one of a later release. It
+    /// matches no error.
     UnknownCode(Arc<str>),
     Status(u16),
     /// A class of statuses by its first digit, such as 5 for `5xx`.
@@ -88,7 +95,8 @@ impl ErrorPages {
             .or_else(|| self.for_status(status).next())
     }
 
-    /// Returns the most specific custom error page that replaces the body of an endpoint's response with this status.
+    /// Returns the most specific custom error page that replaces the body of an endpoint's response
+    /// with this status.
     pub fn for_endpoint(&self, status: u16) -> Option<&ErrorPage> {
         self.for_status(status).find(|page| page.is_for_endpoints)
     }
@@ -108,7 +116,8 @@ impl ErrorPages {
         .filter_map(find)
     }
 
-    /// Returns the custom error pages, each with its key in the configuration: an error code, a status, or a class such as `5xx`.
+    /// Returns the custom error pages, each with its key in the configuration: an error code, a
+    /// status, or a class such as `5xx`.
     pub fn iter(&self) -> impl Iterator<Item = (String, &ErrorPage)> {
         self.0.iter().map(|(selector, page)| match selector {
             ErrorSelector::Code(code) => (code.to_string(), page),
@@ -119,7 +128,8 @@ impl ErrorPages {
     }
 }
 
-/// Serializes custom error pages with only a hash of each body, because bodies may be long and belong to every route.
+/// Serializes custom error pages with only a hash of each body, because bodies may be long and
+/// belong to every route.
 impl Serialize for ErrorPages {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let described = self.iter().map(

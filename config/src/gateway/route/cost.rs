@@ -1,4 +1,5 @@
-//! The settings for a request cost that is only known from the response: where the response reports it, and what is charged if it does not.
+//! The settings for a request cost that is only known from the response: where the response reports
+//! it, and what is charged if it does not.
 
 use crate::{JsonPath, LimitName, json_path::parse_json_path};
 use http::HeaderName;
@@ -8,15 +9,18 @@ use strum::{EnumString, VariantNames};
 
 /// The maximum number of JSON paths in a response from which a request's rate limit cost is read.
 pub const COST_PATHS_MAX: usize = 32;
-/// The maximum length in bytes of a field name in a JSON path from which a request's rate limit cost is read.
+/// The maximum length in bytes of a field name in a JSON path from which a request's rate limit
+/// cost is read.
 pub const COST_PATH_NAME_MAX: usize = 128;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReportedCost {
     pub source: CostSource,
-    /// The route's rate limits and quotas that count the reported cost. Its other limits count requests.
+    /// The route's rate limits and quotas that count the reported cost. Its other limits count
+    /// requests.
     pub limits: Vec<LimitName>,
-    /// The minimum cost of a request. It is charged to the limits when the request is admitted, and never refunded. At least 1.
+    /// The minimum cost of a request. It is charged to the limits when the request is admitted, and
+    /// never refunded. At least 1.
     pub min: u64,
     pub max: u64,
     /// The cost charged to rate limits and quotas if the response reports none.
@@ -33,28 +37,33 @@ pub enum CostSource {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CostFields {
-    /// The numbers that are added up to the cost. Each is given as the list of JSON paths at which it may appear.
+    /// The numbers that are added up to the cost. Each is given as the list of JSON paths at which
+    /// it may appear.
     pub terms: Vec<Vec<JsonPath>>,
     /// The other fields that matter in a language model's response, each with its meaning.
     pub signs: Vec<(ModelSign, JsonPath)>,
     pub api: Option<ModelApi>,
 }
 
-/// The meaning of a field in a language model's response, for counting LLM tokens. A request's cost is the greatest of four counts: the sum
-/// of the fields in `CostFields::terms`, and those from the `Total`, `Step` and `BatchResult` fields.
+/// The meaning of a field in a language model's response, for counting LLM tokens. A request's cost
+/// is the greatest of four counts: the sum of the fields in `CostFields::terms`, and those from the
+/// `Total`, `Step` and `BatchResult` fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ModelSign {
     /// The total number of LLM tokens that the request has used.
     Total,
-    /// The LLM token count of one step of the request. The steps within one event of the response are added up.
+    /// The LLM token count of one step of the request. The steps within one event of the response
+    /// are added up.
     Step,
-    /// The LLM token count of one result in a batch response. The counts of all results are added up.
+    /// The LLM token count of one result in a batch response. The counts of all results are added
+    /// up.
     BatchResult,
-    /// The text that the language model has generated. If the response reports no token count, the count is estimated from the length of
-    /// this text.
+    /// The text that the language model has generated. If the response reports no token count, the
+    /// count is estimated from the length of this text.
     Text,
     Id,
-    /// A field that is `true` or `"batch"` if the language model generates the response in a background job.
+    /// A field that is `true` or `"batch"` if the language model generates the response in a
+    /// background job.
     Background,
     Status,
 }
@@ -72,7 +81,8 @@ pub enum ModelApi {
 impl ModelApi {
     pub fn fields(self) -> CostFields {
         use ModelSign::{Background, BatchResult, Id, Status, Step, Text, Total};
-        // Tokens of the prompt cache are not part of Anthropic's `input_tokens`, as they are in the other APIs.
+        // Tokens of the prompt cache are not part of Anthropic's `input_tokens`, as they are in the
+        // other APIs.
         const KINDS: [&str; 4] = [
             "input_tokens",
             "cache_creation_input_tokens",

@@ -1,7 +1,9 @@
-//! The list of the services that a route sends requests to. Code that asks where requests may go reads this list, and no fields.
+//! The list of the services that a route sends requests to. Code that asks where requests may go
+//! reads this list, and no fields.
 //!
-//! Only this module makes a [`Destination`], and a node sends only to what it has built from one. A processor's service is listed by the
-//! processor's own route, and a queue's by the route that fills it and by the route of its deliveries.
+//! Only this module makes a [`Destination`], and a node sends only to what it has built from one. A
+//! processor's service is listed by the processor's own route, and a queue's by the route that
+//! fills it and by the route of its deliveries.
 
 use crate::{FileDirectory, Route, RouteAction, ServiceConfig, ServiceName};
 use std::sync::Arc;
@@ -33,7 +35,8 @@ impl<'a> Destination<'a> {
         self.name
     }
 
-    /// Returns the service if it gets the caller's request, and its response goes back to the caller.
+    /// Returns the service if it gets the caller's request, and its response goes back to the
+    /// caller.
     pub fn answering(self) -> Option<&'a Arc<ServiceConfig>> {
         match self.way {
             Way::Share(_) | Way::Fallback => self.service,
@@ -138,7 +141,8 @@ impl Route {
         services
     }
 
-    /// Whether the requests of `other` may reach an endpoint that answers those of this route, or the same files.
+    /// Whether the requests of `other` may reach an endpoint that answers those of this route, or
+    /// the same files.
     pub fn shares_endpoints_with(&self, other: &Self) -> bool {
         let overlap = |a: &ServiceConfig, b: &ServiceConfig| {
             a.endpoints.iter().any(|one| {
@@ -172,7 +176,8 @@ impl Route {
                 .any(is_reached)
     }
 
-    /// Returns the definitions of the services among [`Self::own_destinations`], so that newer ones can take their place.
+    /// Returns the definitions of the services among [`Self::own_destinations`], so that newer ones
+    /// can take their place.
     pub(crate) fn own_services_mut(&mut self) -> impl Iterator<Item = &mut Arc<ServiceConfig>> {
         let split = if let RouteAction::Forward(forward) = &mut self.action {
             &mut forward.split[..]

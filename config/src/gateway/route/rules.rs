@@ -1,4 +1,5 @@
-//! Settings that few routes use, such as conditions, additional services that see the route's requests, and turning off the access log.
+//! Settings that few routes use, such as conditions, additional services that see the route's
+//! requests, and turning off the access log.
 
 use crate::{
     BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, RouteDocument,
@@ -9,7 +10,8 @@ use std::sync::Arc;
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct RouteRules {
-    /// The conditions that a request must all meet: those of `[defaults]`, then the route's, then the operation's.
+    /// The conditions that a request must all meet: those of `[defaults]`, then the route's, then
+    /// the operation's.
     pub require: Vec<Arc<Expression>>,
     /// How many of the conditions in `require` come from `[defaults]`.
     pub of_defaults: usize,
@@ -18,7 +20,8 @@ pub struct RouteRules {
     pub mirrors: Vec<Mirror>,
     /// The services for failover, in the order in which they are tried.
     pub fallbacks: Vec<Fallback>,
-    /// The operations that a request's body or caller selects. If set, requests follow the route of their operation instead of this one.
+    /// The operations that a request's body or caller selects. If set, requests follow the route of
+    /// their operation instead of this one.
     pub body_operations: Option<Box<BodyOperations>>,
     pub body_operation: Option<Box<BodyOperation>>,
     pub service_document: Option<Arc<RouteDocument>>,
@@ -32,7 +35,8 @@ pub struct RouteRules {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ObjectRules {
     pub refusal: Option<RouteRefusal>,
-    /// The settings for each service of the route's traffic split, in the order of the services. May be empty.
+    /// The settings for each service of the route's traffic split, in the order of the services.
+    /// May be empty.
     pub shares: Vec<Arc<SplitShare>>,
     /// A template that replaces the key by which the service's hash balancing chooses an endpoint.
     pub hash_by: Option<ValueTemplate>,
@@ -42,7 +46,8 @@ pub struct ObjectRules {
     pub error_service: Option<ErrorService>,
 }
 
-/// The service that writes the pages for some errors of a route, as for `custom-http-errors` of ingress-nginx.
+/// The service that writes the pages for some errors of a route, as for `custom-http-errors` of
+/// ingress-nginx.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ErrorService {
     pub service: crate::ServiceName,
@@ -53,10 +58,12 @@ pub struct ErrorService {
     pub headers: Vec<(http::HeaderName, http::HeaderValue)>,
 }
 
-/// Why a route refuses all requests that it matches. The route stays in the routing table, so that no less specific route gets them.
+/// Why a route refuses all requests that it matches. The route stays in the routing table, so that
+/// no less specific route gets them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RouteRefusal {
-    /// The route is a catch-all for a host, and answers the requests whose path no other route of that host matches.
+    /// The route is a catch-all for a host, and answers the requests whose path no other route of
+    /// that host matches.
     NoRoute,
     /// A rule of an HTTPRoute or GRPCRoute cannot be served, for this reason.
     InvalidRule(Arc<str>),
@@ -66,9 +73,11 @@ pub enum RouteRefusal {
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct SplitShare {
-    /// Whether the backend for this share of a traffic split is invalid. The placeholder service that stands in for it gets no request.
+    /// Whether the backend for this share of a traffic split is invalid. The placeholder service
+    /// that stands in for it gets no request.
     pub is_refused: bool,
-    /// Edits of request headers for this service of a traffic split, applied after those of the route.
+    /// Edits of request headers for this service of a traffic split, applied after those of the
+    /// route.
     pub request: HeaderEdits,
 }
 
@@ -79,11 +88,13 @@ impl RouteRules {
     }
 }
 
-/// Replaces the beginning of the URL in an endpoint's `Location` and `Refresh`, as `proxy_redirect` of nginx does.
+/// Replaces the beginning of the URL in an endpoint's `Location` and `Refresh`, as `proxy_redirect`
+/// of nginx does.
 #[derive(Clone, Debug)]
 pub struct RedirectEdit {
     pub from: ValueTemplate,
-    /// The expression of a `from` that begins with `~`. Where it matches, `to` replaces the whole URL.
+    /// The expression of a `from` that begins with `~`. Where it matches, `to` replaces the whole
+    /// URL.
     regex: Option<Regex>,
     pub to: ValueTemplate,
 }

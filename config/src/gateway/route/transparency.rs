@@ -1,4 +1,5 @@
-//! The timeouts and listener settings that apply to a `transparent` route, which passes requests on as sent, with relaxed limits.
+//! The timeouts and listener settings that apply to a `transparent` route, which passes requests on
+//! as sent, with relaxed limits.
 
 use super::Route;
 use crate::{
@@ -10,8 +11,8 @@ use std::time::Duration;
 /// The default of each timeout that `transparent` changes.
 pub const TRANSPARENT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// The listener settings that apply to requests for `transparent` routes. Values that the configuration sets explicitly are kept, and the
-/// others have the defaults for such routes.
+/// The listener settings that apply to requests for `transparent` routes. Values that the
+/// configuration sets explicitly are kept, and the others have the defaults for such routes.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct TransparentListener {
     pub bounds: ListenerBounds,
@@ -19,7 +20,8 @@ pub struct TransparentListener {
 }
 
 impl Route {
-    /// Returns the timeouts in effect for requests to `service`: the route's own, or else the service's.
+    /// Returns the timeouts in effect for requests to `service`: the route's own, or else the
+    /// service's.
     #[inline]
     pub fn deadlines_at(&self, service: &ServiceConfig) -> Deadlines {
         self.in_effect(*self.deadlines.as_deref().unwrap_or(&service.deadlines))
@@ -63,7 +65,8 @@ impl Route {
         }
     }
 
-    /// Whether an external authorisation service or a processor is shown the path, and may decide by it.
+    /// Whether an external authorisation service or a processor is shown the path, and may decide
+    /// by it.
     pub fn has_path_judged(&self) -> bool {
         !self.processors().is_empty()
             || self

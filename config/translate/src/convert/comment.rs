@@ -57,8 +57,8 @@ pub(super) fn closed_line(reason: &str) -> String {
     format!("closed: {reason}")
 }
 
-/// Returns the lines of a table's comments. The first table that has a deviation gets it in full, which `said` records; later tables name
-/// only its directive.
+/// Returns the lines of a table's comments. The first table that has a deviation gets it in full,
+/// which `said` records; later tables name only its directive.
 pub(super) fn without_repetitions<'c>(
     comments: &'c [Comment],
     said: &mut BTreeSet<&'c Comment>,

@@ -1,5 +1,5 @@
-//! Translates a PCRE regular expression, which may match anywhere in a path, into a `path_regex`, which has to match the whole
-//! percent-encoded path.
+//! Translates a PCRE regular expression, which may match anywhere in a path, into a `path_regex`,
+//! which has to match the whole percent-encoded path.
 
 use super::paths::{ENCODED, Paths, encode, escape, is_plain};
 use regex::Regex;
@@ -8,11 +8,14 @@ use std::collections::BTreeMap;
 const LENGTH_MAX: usize = 2_000;
 
 pub(crate) struct PathExpression {
-    /// The paths that the regular expression matches. Its group 1 becomes the path capture `g1`, and so on.
+    /// The paths that the regular expression matches. Its group 1 becomes the path capture `g1`,
+    /// and so on.
     pub(crate) paths: Paths,
-    /// The name of the path capture for each group of the original regular expression, by the group's number or name.
+    /// The name of the path capture for each group of the original regular expression, by the
+    /// group's number or name.
     pub(crate) captures: BTreeMap<String, String>,
-    /// Whether `paths` matches exactly the paths that the original regular expression does. If not, it matches at least those.
+    /// Whether `paths` matches exactly the paths that the original regular expression does. If not,
+    /// it matches at least those.
     pub(crate) is_exact: bool,
 }
 
@@ -24,7 +27,8 @@ pub(crate) fn of_nginx(pattern: &str, ignores_case: bool) -> PathExpression {
     translate(pattern, ignores_case, ANY_END, true)
 }
 
-/// Returns the paths of an nginx regular expression that only lists literal strings, such as `^/(a|b)/`.
+/// Returns the paths of an nginx regular expression that only lists literal strings, such as
+/// `^/(a|b)/`.
 pub(super) fn listed_paths(pattern: &str) -> Option<Vec<Paths>> {
     let mut rest =
         Some(pattern).filter(|it| it.len() <= LENGTH_MAX && !it.contains([BEGIN, END, ANY]))?;
@@ -60,7 +64,8 @@ const ANY: char = '\u{3}';
 
 const LISTED_MAX: usize = 32;
 
-/// Reads the alternatives of a regular expression up to the end of their group, and returns the strings that they match.
+/// Reads the alternatives of a regular expression up to the end of their group, and returns the
+/// strings that they match.
 fn listed_texts(rest: &mut &str) -> Option<Vec<String>> {
     let mut all = Vec::new();
     let mut texts = vec![String::new()];
@@ -108,8 +113,8 @@ fn listed_texts(rest: &mut &str) -> Option<Vec<String>> {
     Some([all, texts].concat())
 }
 
-/// Translates a regular expression of Kong, which matches the start of the encoded path. With `strips`, the remainder of the path becomes
-/// the capture `rest`.
+/// Translates a regular expression of Kong, which matches the start of the encoded path. With
+/// `strips`, the remainder of the path becomes the capture `rest`.
 pub(super) fn of_kong(pattern: &str, strips: bool) -> PathExpression {
     translate(
         &format!("^{}", pattern.trim_start_matches('^')),
@@ -119,7 +124,8 @@ pub(super) fn of_kong(pattern: &str, strips: bool) -> PathExpression {
     )
 }
 
-/// Translates a PCRE pattern into one that matches a whole path. `end` is added unless the expression reaches the end of the path itself.
+/// Translates a PCRE pattern into one that matches a whole path. `end` is added unless the
+/// expression reaches the end of the path itself.
 fn translate(pattern: &str, ignores_case: bool, end: &str, is_decoded: bool) -> PathExpression {
     let mut reader = Reader {
         rest: pattern.strip_prefix('^').unwrap_or(pattern),
@@ -174,7 +180,8 @@ struct Reader<'a> {
     start_has_ended: bool,
     groups: usize,
     captures: BTreeMap<String, String>,
-    /// For each open group of the regular expression: its offset in `text`, if it is a lookahead or lookbehind.
+    /// For each open group of the regular expression: its offset in `text`, if it is a lookahead or
+    /// lookbehind.
     open: Vec<Option<usize>>,
     /// Whether the expression has a `|` outside all groups.
     has_alternatives: bool,
@@ -183,7 +190,8 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads and translates the rest of the PCRE regular expression. Returns `None` if it is invalid.
+    /// Reads and translates the rest of the PCRE regular expression. Returns `None` if it is
+    /// invalid.
     fn read(&mut self) -> Option<()> {
         while let Some(next) = self.next() {
             self.ends_with_anchor = next == '$';
@@ -304,7 +312,8 @@ impl Reader<'_> {
         (!self.rest.starts_with('?')).then_some(())
     }
 
-    /// Reads a character class after its `[`, and escapes the characters that are special only to the `regex` crate.
+    /// Reads a character class after its `[`, and escapes the characters that are special only to
+    /// the `regex` crate.
     fn bracket_class(&mut self) -> Option<String> {
         let mut class = if self.take("^") { "[^" } else { "[" }.to_string();
         let empty = class.len();
@@ -331,7 +340,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Translates a character class so that it also matches percent-encoded characters, which take three characters in the path.
+    /// Translates a character class so that it also matches percent-encoded characters, which take
+    /// three characters in the path.
     fn class(&mut self, class: &str) -> Option<()> {
         let regex = Regex::new(&format!("(?-u){class}"))
             .or_else(|_| Regex::new(class))

@@ -41,7 +41,8 @@ pub fn is_kong(document: &Value) -> bool {
     !document["_format_version"].is_null() || has_service()
 }
 
-/// Replaces decK's `${{ env "NAME" }}` with `$NAME`. decK substitutes these variables before it parses the file as YAML.
+/// Replaces decK's `${{ env "NAME" }}` with `$NAME`. decK substitutes these variables before it
+/// parses the file as YAML.
 pub fn with_plain_variables(text: &str) -> String {
     static DECK: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#"\$\{\{\s*env\s+"(\w+)"[^}\n]*\}\}(\w?)"#).expect("it is valid")
@@ -53,8 +54,8 @@ pub fn with_plain_variables(text: &str) -> String {
     DECK.replace_all(text, plain).into_owned()
 }
 
-/// Converts the YAML documents of a decK file called `name`. Unsupported plugins and fields that are listed in `ignore` do not make their
-/// routes answer 503.
+/// Converts the YAML documents of a decK file called `name`. Unsupported plugins and fields that
+/// are listed in `ignore` do not make their routes answer 503.
 pub fn convert_kong(
     name: &str,
     documents: &[Value],
@@ -120,19 +121,23 @@ struct Converter<'a> {
     output: Output,
     /// Whether any converted route requires API keys.
     needs_keys: bool,
-    /// Whether the converted configuration has a quota or a browser login, and so needs a `state_dir`.
+    /// Whether the converted configuration has a quota or a browser login, and so needs a
+    /// `state_dir`.
     needs_state: bool,
-    /// A cache of the definitions generated for all Kong consumers, by the settings they were made from: the names of the providers or
-    /// limits, and the reasons why routes that use them answer 503.
+    /// A cache of the definitions generated for all Kong consumers, by the settings they were made
+    /// from: the names of the providers or limits, and the reasons why routes that use them
+    /// answer 503.
     known: BTreeMap<String, (Vec<String>, Vec<String>)>,
 }
 
-/// The maximum number of providers or limits for one purpose that a converted route lists by name. With more, it uses a name pattern.
+/// The maximum number of providers or limits for one purpose that a converted route lists by name.
+/// With more, it uses a name pattern.
 const NAMED_MAX: usize = 8;
 
 impl Converter<'_> {
-    /// Generates authentication providers or limits by calling `make`, only once for each `identity`, and returns their names. Their
-    /// comments go to the top of the converted configuration.
+    /// Generates authentication providers or limits by calling `make`, only once for each
+    /// `identity`, and returns their names. Their comments go to the top of the converted
+    /// configuration.
     fn shared(
         &mut self,
         identity: String,

@@ -1,4 +1,5 @@
-//! Records the outcome of converting each directive, plugin or field, and collects the comments that explain it in the generated file.
+//! Records the outcome of converting each directive, plugin or field, and collects the comments
+//! that explain it in the generated file.
 
 use super::{
     comment::{Comment, Deviation, closed_line},
@@ -11,7 +12,8 @@ use std::{
     fmt, mem,
 };
 
-/// The name and location of a directive, plugin or field in the nginx or Kong configuration that is being converted.
+/// The name and location of a directive, plugin or field in the nginx or Kong configuration that is
+/// being converted.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Origin {
     /// A serial number that distinguishes directives on the same line.
@@ -27,8 +29,8 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The outcome of converting a directive, plugin or field. If one has several outcomes on different routes, the one listed last here
-/// counts.
+/// The outcome of converting a directive, plugin or field. If one has several outcomes on different
+/// routes, the one listed last here counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Needless,
@@ -39,7 +41,8 @@ enum Class {
     Closes,
 }
 
-/// How many directives, plugins and fields of a converted configuration had each outcome, such as converted, lost or ignored.
+/// How many directives, plugins and fields of a converted configuration had each outcome, such as
+/// converted, lost or ignored.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct ConversionCounts {
     pub converted: usize,
@@ -80,10 +83,11 @@ pub(super) struct Ledger {
     comments: Vec<Comment>,
     /// The reasons why the next converted route has to be closed, which means that it answers 503.
     pub(super) reasons: Vec<String>,
-    /// The secrets replaced so far, by the name of their environment variable. From the second secret on, the name gets a number.
+    /// The secrets replaced so far, by the name of their environment variable. From the second
+    /// secret on, the name gets a number.
     secrets: BTreeMap<String, Vec<String>>,
-    /// Whether possible secrets stay in the converted values instead of being replaced by environment variables. Set when the result is not
-    /// written to a file.
+    /// Whether possible secrets stay in the converted values instead of being replaced by
+    /// environment variables. Set when the result is not written to a file.
     keeps_secrets: bool,
 }
 
@@ -115,14 +119,16 @@ impl Ledger {
         self.comment(Deviation::Differs, origin, how);
     }
 
-    /// Records that a directive has no equivalent and is dropped. Use it only for directives known not to protect anything.
+    /// Records that a directive has no equivalent and is dropped. Use it only for directives known
+    /// not to protect anything.
     pub(super) fn lost(&mut self, origin: &Origin, what: &str) {
         self.classify(origin, Class::Lost);
         self.comment(Deviation::Lost, origin, what);
     }
 
-    /// Records that a directive cannot be converted, so that the next generated route answers 503, unless `--ignore` lists the directive's
-    /// name. The conversion goes on as if the directive were not there.
+    /// Records that a directive cannot be converted, so that the next generated route answers 503,
+    /// unless `--ignore` lists the directive's name. The conversion goes on as if the directive
+    /// were not there.
     pub(super) fn close(&mut self, origin: &Origin, why: &str) {
         if self.ignore.contains(&origin.name) {
             self.classify(origin, Class::Ignored);
@@ -132,7 +138,8 @@ impl Ledger {
         }
     }
 
-    /// Makes the next converted route answer 503 regardless of `--ignore`, because the route cannot work without this directive.
+    /// Makes the next converted route answer 503 regardless of `--ignore`, because the route cannot
+    /// work without this directive.
     pub(super) fn close_always(&mut self, origin: &Origin, why: &str) {
         self.classify(origin, Class::Closes);
         let reason = format!("{origin}: {why}");
@@ -140,7 +147,8 @@ impl Ledger {
         self.reasons.push(reason);
     }
 
-    /// Returns the converted value of a header or parameter, or an environment variable in its place if it may be a secret.
+    /// Returns the converted value of a header or parameter, or an environment variable in its
+    /// place if it may be a secret.
     pub(super) fn value(&mut self, origin: &Origin, name: &str, value: &str) -> Value {
         if self.keeps_secrets || !may_be_secret(name, value) {
             return text(value);

@@ -1,8 +1,10 @@
 //! Converts an nginx configuration.
 //!
-//! `servers.rs` finds the listeners and hosts of each `server` block, and `locations.rs` orders its locations by precedence. `steps.rs`
-//! interprets `if`, `set`, `rewrite` and `return` as nginx does, but for a whole set of requests (`requests.rs`). It splits the set wherever
-//! nginx would treat the requests differently. The other modules convert the directives in effect for each subset into route keys.
+//! `servers.rs` finds the listeners and hosts of each `server` block, and `locations.rs` orders its
+//! locations by precedence. `steps.rs` interprets `if`, `set`, `rewrite` and `return` as nginx
+//! does, but for a whole set of requests (`requests.rs`). It splits the set wherever nginx would
+//! treat the requests differently. The other modules convert the directives in effect for each
+//! subset into route keys.
 
 mod answers;
 mod auth_request;
@@ -78,8 +80,9 @@ pub fn is_nginx(text: &str) -> bool {
     BLOCK.is_match(text)
 }
 
-/// Converts an nginx configuration. `text` is the content of the file `path`, or the output of `nginx -T`. Unsupported directives that are
-/// listed in `ignore` do not make their routes answer 503.
+/// Converts an nginx configuration. `text` is the content of the file `path`, or the output of
+/// `nginx -T`. Unsupported directives that are listed in `ignore` do not make their routes
+/// answer 503.
 pub fn convert_nginx(
     path: &Path,
     text: &str,
@@ -192,18 +195,21 @@ struct Converter<'a> {
     assigned: BTreeSet<String>,
     /// The variables that a named group assigns anywhere in the configuration.
     captured: BTreeSet<String>,
-    /// A cache of translated regular expressions, by pattern and case-insensitivity. Each may be tried against many paths.
+    /// A cache of translated regular expressions, by pattern and case-insensitivity. Each may be
+    /// tried against many paths.
     expressions: BTreeMap<(String, bool), Rc<PathExpression>>,
-    /// The nginx directives, such as `set_real_ip_from`, from which the node-wide trusted proxies are taken.
+    /// The nginx directives, such as `set_real_ip_from`, from which the node-wide trusted proxies
+    /// are taken.
     real_ip: Vec<&'a Directive>,
     /// The locations of the server being converted, in order of precedence.
     locations: Vec<Rc<Location<'a>>>,
     /// The named locations (`@name`) of the server being converted.
     named: BTreeMap<&'a str, Rc<Location<'a>>>,
-    /// The name chosen for the generated services of each `proxy_pass` address that has no descriptive name.
+    /// The name chosen for the generated services of each `proxy_pass` address that has no
+    /// descriptive name.
     service_names: BTreeMap<String, String>,
-    /// Whether the nginx directives being converted are snippets from Ingress annotations. Their routes get only what a snippet says,
-    /// without the defaults of nginx.
+    /// Whether the nginx directives being converted are snippets from Ingress annotations. Their
+    /// routes get only what a snippet says, without the defaults of nginx.
     is_for_ingress: bool,
 }
 

@@ -1,7 +1,8 @@
-//! Generates a starter configuration from an OpenAPI document: a service, authentication providers, one route, and the authentication
-//! requirements of individual operations.
+//! Generates a starter configuration from an OpenAPI document: a service, authentication providers,
+//! one route, and the authentication requirements of individual operations.
 //!
-//! Where the document lacks information, the configuration denies access rather than allowing it, and a comment says what to change.
+//! Where the document lacks information, the configuration denies access rather than allowing it,
+//! and a comment says what to change.
 
 use crate::convert::toml_text::{quoted, quoted_list};
 use config::{
@@ -27,8 +28,8 @@ const ISSUER: &str = "https://issuer.example";
 /// The maximum number of names that one comment in the generated configuration lists.
 const NAMED_MAX: usize = 5;
 
-/// Converts the OpenAPI document `file` into a configuration, to be saved in the directory to which `file` is relative. The location of an
-/// error names a file only if the error is within one.
+/// Converts the OpenAPI document `file` into a configuration, to be saved in the directory to which
+/// `file` is relative. The location of an error names a file only if the error is within one.
 pub fn convert_openapi(
     file: &str,
     source: &dyn ConfigSource,
@@ -209,7 +210,8 @@ impl Conversion<'_> {
         self.lines.join("\n") + "\n"
     }
 
-    /// Adds a TOML comment. Control characters become spaces, so that strings from the OpenAPI document cannot leave the comment.
+    /// Adds a TOML comment. Control characters become spaces, so that strings from the OpenAPI
+    /// document cannot leave the comment.
     fn comment(&mut self, text: &str) {
         self.lines
             .push(format!("# {}", text.replace(char::is_control, " ")));
@@ -286,7 +288,8 @@ impl Conversion<'_> {
         self.lines.push(String::new());
     }
 
-    /// Writes an auth provider for each OpenAPI security scheme, and returns the providers' names by scheme.
+    /// Writes an auth provider for each OpenAPI security scheme, and returns the providers' names
+    /// by scheme.
     fn providers<'s>(&mut self, schemes: &BTreeSet<&'s str>) -> BTreeMap<&'s str, String> {
         let mut names = BTreeMap::<&str, String>::new();
         for scheme in schemes {
@@ -405,7 +408,8 @@ impl Conversion<'_> {
             .iter()
             .map(|operation| (operation, access_of(operation)))
             .collect();
-        // The route asks for a credential if any operation does, so that an operation that is added later is not open.
+        // The route asks for a credential if any operation does, so that an operation that is added
+        // later is not open.
         let mut counts = BTreeMap::<&str, usize>::new();
         for (_, access) in &all {
             *counts.entry(&access.auth).or_default() += 1;
@@ -456,7 +460,8 @@ impl Conversion<'_> {
     }
 }
 
-/// Returns the alternatives of an OpenAPI `security` list, each with the schemes that it needs and their scopes.
+/// Returns the alternatives of an OpenAPI `security` list, each with the schemes that it needs and
+/// their scopes.
 fn alternatives(security: &Value) -> Vec<Vec<(&str, Vec<&str>)>> {
     fn needs(alternative: &Value) -> Vec<(&str, Vec<&str>)> {
         let schemes = alternative.as_object().into_iter().flatten();
@@ -482,8 +487,8 @@ fn alternatives(security: &Value) -> Vec<Vec<(&str, Vec<&str>)>> {
         .collect()
 }
 
-/// Converts an OpenAPI `security` into `auth` and `scopes`, and returns whether they require exactly the same. Otherwise they require its
-/// first alternative.
+/// Converts an OpenAPI `security` into `auth` and `scopes`, and returns whether they require
+/// exactly the same. Otherwise they require its first alternative.
 fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool) {
     let mut all = alternatives(security);
     let is_optional = all.iter().any(Vec::is_empty);
@@ -557,7 +562,8 @@ fn list<'t>(texts: impl Iterator<Item = &'t str>) -> String {
     quoted_list(texts.collect::<BTreeSet<_>>())
 }
 
-/// Turns a string into a name that needs no quotes in TOML. Returns `otherwise` if the string has no letter or digit.
+/// Turns a string into a name that needs no quotes in TOML. Returns `otherwise` if the string has
+/// no letter or digit.
 fn name_of(text: &str, otherwise: &str) -> String {
     let name: String = route_id_from_match(&text.replace(['.', '~', '*'], " "))
         .chars()

@@ -1,8 +1,9 @@
-//! Generates route matches so that shoal chooses the same route as the original gateway, which takes the first matching rule of a list.
+//! Generates route matches so that shoal chooses the same route as the original gateway, which
+//! takes the first matching rule of a list.
 //!
-//! shoal ranks routes by host, path, whether a method is named, the number of header and parameter conditions, whether there is a
-//! `path_regex`, and `priority`. A route that would lose against a later rule gets an additional match with that rule's host, path or
-//! methods, and then a priority.
+//! shoal ranks routes by host, path, whether a method is named, the number of header and parameter
+//! conditions, whether there is a `path_regex`, and `priority`. A route that would lose against a
+//! later rule gets an additional match with that rule's host, path or methods, and then a priority.
 
 use super::{
     ConvertError,
@@ -12,7 +13,8 @@ use super::{
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum number of converted routing rules that are ordered together. Each rule is compared with all others.
+/// The maximum number of converted routing rules that are ordered together. Each rule is compared
+/// with all others.
 pub(super) const RULES_MAX: usize = 10_000;
 
 /// The maximum number of entries in a route's `match`.
@@ -30,12 +32,14 @@ pub(super) struct Rule {
     pub(super) paths: Paths,
     /// The position of the rule in the original configuration.
     pub(super) position: usize,
-    /// The TOML table of the route generated for this routing rule, without `id`, `match`, `path_regex` and `priority`.
+    /// The TOML table of the route generated for this routing rule, without `id`, `match`,
+    /// `path_regex` and `priority`.
     pub(super) table: Table,
 }
 
 impl Rule {
-    /// Whether the rule matches every request for its paths, whatever the host, method, headers and query.
+    /// Whether the rule matches every request for its paths, whatever the host, method, headers and
+    /// query.
     fn is_whole(&self) -> bool {
         self.hosts.is_empty()
             && self.methods.is_empty()
@@ -45,7 +49,8 @@ impl Rule {
 
 const CONDITIONS: [&str; 2] = ["headers", "query"];
 
-/// A route's match conditions on headers and on query parameters: the values of its `headers` and `query` keys.
+/// A route's match conditions on headers and on query parameters: the values of its `headers` and
+/// `query` keys.
 type Conditions = [Map<String, Value>; 2];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,15 +154,15 @@ impl<'a> Place<'a> {
 struct Placed<'a> {
     rule: &'a Rule,
     places: BTreeSet<Place<'a>>,
-    /// The converted routing rule's conditions on headers and query. A copy of the rule also has those of a later rule that would otherwise
-    /// win by having more conditions.
+    /// The converted routing rule's conditions on headers and query. A copy of the rule also has
+    /// those of a later rule that would otherwise win by having more conditions.
     conditions: Conditions,
     has_regex: bool,
     /// Whether the generated route's `match` can capture the path after its prefix as `rest`.
     can_capture: bool,
     priority: usize,
-    /// Whether this converted routing rule wrongly takes requests from an earlier one, because shoal prefers the route with more
-    /// conditions.
+    /// Whether this converted routing rule wrongly takes requests from an earlier one, because
+    /// shoal prefers the route with more conditions.
     wins_wrongly: bool,
 }
 
@@ -165,8 +170,8 @@ fn counts(conditions: &Conditions) -> [usize; 2] {
     [conditions[0].len(), conditions[1].len()]
 }
 
-/// Turns routing rules, given in order of precedence, into route tables in the order of the original configuration. A rule that names no
-/// host gets matches for each of `hosts`.
+/// Turns routing rules, given in order of precedence, into route tables in the order of the
+/// original configuration. A rule that names no host gets matches for each of `hosts`.
 pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, ConvertError> {
     let too_many = |what: String| ConvertError::too_large(what, "split the configuration");
     if rules.len() > RULES_MAX {
@@ -249,8 +254,9 @@ fn reachable(rules: &[Rule]) -> Vec<&Rule> {
     found
 }
 
-/// Chooses the `match` entries of the route for a converted routing rule. `is_taken` says whether an earlier rule gets all requests for a
-/// path. `taken_methods` are the methods for which earlier rules get all of this rule's requests.
+/// Chooses the `match` entries of the route for a converted routing rule. `is_taken` says whether
+/// an earlier rule gets all requests for a path. `taken_methods` are the methods for which earlier
+/// rules get all of this rule's requests.
 fn place<'a>(
     rule: &'a Rule,
     is_taken: impl Fn(&str) -> bool,
@@ -339,8 +345,9 @@ fn place<'a>(
     }
 }
 
-/// Returns the sets of header and query conditions for which a converted routing rule needs a route: its own, and its own combined with
-/// those of each later rule that has more conditions and would otherwise win.
+/// Returns the sets of header and query conditions for which a converted routing rule needs a
+/// route: its own, and its own combined with those of each later rule that has more conditions and
+/// would otherwise win.
 fn copies(placed: &Placed<'_>, tied: &[usize], later: &mut [Placed<'_>]) -> Vec<Conditions> {
     let mut all = vec![placed.conditions.clone()];
     for at in tied {
@@ -374,8 +381,8 @@ impl Placed<'_> {
             .any(|own| places.iter().any(|other| own.ties_with(other)))
     }
 
-    /// Gives this converted routing rule the `path_regex` and priority that it needs to win against the later rules that share one of its
-    /// `match` entries.
+    /// Gives this converted routing rule the `path_regex` and priority that it needs to win against
+    /// the later rules that share one of its `match` entries.
     fn ranked<'o>(mut self, tied: impl Iterator<Item = &'o Placed<'o>>) -> Self {
         let mut tied: Vec<_> = tied
             .filter(|other| counts(&other.conditions) == counts(&self.conditions))
@@ -392,8 +399,9 @@ impl Placed<'_> {
         self
     }
 
-    /// Returns the generated route's `path_regex`, without the names of unused groups. Returns `None` if the route needs the capture `rest`
-    /// (the path after its prefix) and the expression hides where that begins.
+    /// Returns the generated route's `path_regex`, without the names of unused groups. Returns
+    /// `None` if the route needs the capture `rest` (the path after its prefix) and the expression
+    /// hides where that begins.
     fn path_regex(&self) -> Option<String> {
         let Rule { paths, table, .. } = self.rule;
         let needs_rest = uses(&table.keys, "rest") && !self.can_capture;
@@ -472,8 +480,8 @@ fn uses(keys: &Keys, capture: &str) -> bool {
         .any(|(_, value)| value.to_string().contains(&placeholder))
 }
 
-/// Turns routing rules, whose `match` entries have been chosen, into TOML route tables. Rules with the same id that differ only in their
-/// matches become one route.
+/// Turns routing rules, whose `match` entries have been chosen, into TOML route tables. Rules with
+/// the same id that differ only in their matches become one route.
 fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
     let mut merged: Vec<(&str, Vec<Value>, Table)> = Vec::new();
     let mut indices: BTreeMap<(&str, String), usize> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Assembles the TOML tables of a converted configuration: names them, makes the routes that `shoal check` would refuse answer 503, and
-//! moves what all routes share into `[defaults]`.
+//! Assembles the TOML tables of a converted configuration: names them, makes the routes that
+//! `shoal check` would refuse answer 503, and moves what all routes share into `[defaults]`.
 
 use super::{
     Conversion, ConvertError,
@@ -14,8 +14,8 @@ use std::{
     path::Path,
 };
 
-/// The maximum number of rounds in which the converted configuration is checked and repaired. Several are needed because one error can hide
-/// another.
+/// The maximum number of rounds in which the converted configuration is checked and repaired.
+/// Several are needed because one error can hide another.
 const CHECKS_MAX: usize = 8;
 
 const LEGEND: &str = "Read the lines that begin with `differs`, `lost` or `ignored`. \
@@ -28,7 +28,8 @@ pub(super) struct Output {
     /// All TOML tables of the converted configuration except the routes.
     tables: Vec<Table>,
     routes: Vec<Table>,
-    /// How often each name has been requested for a generated TOML table, by kind of table and name. Used to make names unique.
+    /// How often each name has been requested for a generated TOML table, by kind of table and
+    /// name. Used to make names unique.
     names: BTreeMap<(&'static str, String), usize>,
     /// The name given to each generated TOML table, by its kind, requested name and keys.
     defined: BTreeMap<(&'static str, String, String), String>,
@@ -46,13 +47,15 @@ impl Output {
         }
     }
 
-    /// Adds a `[KIND.NAME]` table to the converted configuration, unless there is one with these keys already, and returns its name.
+    /// Adds a `[KIND.NAME]` table to the converted configuration, unless there is one with these
+    /// keys already, and returns its name.
     pub(super) fn define(&mut self, kind: &'static str, wanted: &str, keys: Keys) -> String {
         self.define_apart(kind, wanted, 0, keys)
     }
 
-    /// Adds a `[KIND.NAME]` table to the converted configuration and returns its name. An existing table with the same keys is reused only
-    /// if it has the same `serial`, so that equal limits can be kept separate.
+    /// Adds a `[KIND.NAME]` table to the converted configuration and returns its name. An existing
+    /// table with the same keys is reused only if it has the same `serial`, so that equal limits
+    /// can be kept separate.
     pub(super) fn define_apart(
         &mut self,
         kind: &'static str,
@@ -171,8 +174,8 @@ impl Output {
         }
     }
 
-    /// Repairs the converted configuration until `shoal check` accepts every table, and returns its text. A route that names a removed
-    /// table fails the next check.
+    /// Repairs the converted configuration until `shoal check` accepts every table, and returns its
+    /// text. A route that names a removed table fails the next check.
     fn repaired(&mut self, ledger: &mut Ledger) -> Result<String, ConvertError> {
         let mut message = String::new();
         for _ in 0..CHECKS_MAX {
@@ -266,8 +269,9 @@ impl Output {
         (text, first_lines)
     }
 
-    /// Moves the values that all converted routes share into `[defaults]`. Routes that answer 503 because they could not be converted must
-    /// have the value too, because a default also applies to routes that a user adds or enables later.
+    /// Moves the values that all converted routes share into `[defaults]`. Routes that answer 503
+    /// because they could not be converted must have the value too, because a default also applies
+    /// to routes that a user adds or enables later.
     fn share_defaults(&mut self) {
         const OF_SERVICES: [&str; 10] = [
             "transparent",

@@ -1,10 +1,12 @@
-//! Compares two sets of request paths. Where regular expressions are involved, it follows the automata of both through all possible paths.
+//! Compares two sets of request paths. Where regular expressions are involved, it follows the
+//! automata of both through all possible paths.
 
 use super::paths::{Paths, is_plain};
 use regex_automata::{Anchored, Input, hybrid::dfa::DFA};
 use std::collections::HashSet;
 
-/// The maximum number of automaton states that one comparison visits before it gives up, so that a conversion stays fast.
+/// The maximum number of automaton states that one comparison visits before it gives up, so that a
+/// conversion stays fast.
 const STATES_MAX: usize = 2_000;
 
 /// The intersection of two sets of request paths.
@@ -16,8 +18,8 @@ pub(super) enum Common {
 }
 
 impl Paths {
-    /// Returns the paths that both sets have. If either regular expression would do for the result, that of `other` is used, with its
-    /// groups.
+    /// Returns the paths that both sets have. If either regular expression would do for the result,
+    /// that of `other` is used, with its groups.
     pub(super) fn common(&self, other: &Self) -> Common {
         let some = |paths: &Self| Common::Some(paths.clone());
         let (short, long) = if self.start().len() > other.start().len() {
@@ -71,7 +73,8 @@ impl Paths {
         matches!(self.common(other), Common::None)
     }
 
-    /// Whether any of these paths is in `other` or, if `is_in_other` is false, outside it. `None` if the search takes too long.
+    /// Whether any of these paths is in `other` or, if `is_in_other` is false, outside it. `None`
+    /// if the search takes too long.
     fn has_path(&self, other: &Self, is_in_other: bool) -> Option<bool> {
         let automaton = |paths: &Self| {
             // The cache must never be cleared, because that would renumber the states.
@@ -93,7 +96,8 @@ impl Paths {
         let (its, mut its_cache, its_first) = automaton(other)?;
         let starts = [self.start(), other.start()].map(str::as_bytes);
         let longest = starts[0].len().max(starts[1].len());
-        // With the number of bytes that were read, up to the longer start, and whether they fit the start of `other`.
+        // With the number of bytes that were read, up to the longer start, and whether they fit the
+        // start of `other`.
         let mut open = vec![(own_first, its_first, 0, true)];
         let mut seen = HashSet::new();
         while let Some((own_state, its_state, length, fits)) = open.pop() {

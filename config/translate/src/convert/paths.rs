@@ -1,4 +1,5 @@
-//! Represents the set of paths that a location or route of the original configuration matches, and rewrites of their prefix.
+//! Represents the set of paths that a location or route of the original configuration matches, and
+//! rewrites of their prefix.
 
 use super::toml_text::Keys;
 use regex::Regex;
@@ -11,12 +12,13 @@ pub(super) const ENCODED: &str = " \"<>[]^`{|}%?#";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Paths {
     Exact(String),
-    /// A path, stored without a trailing slash, and all paths below it. The part after it is the capture `rest`.
+    /// A path, stored without a trailing slash, and all paths below it. The part after it is the
+    /// capture `rest`.
     Directory(String),
     /// All paths that begin with this string. What follows it is the capture `rest`.
     Prefix(String),
-    /// The paths that begin with `start` and match `regex` as a whole. If `start` cannot be written literally in a route's `match`, `regex`
-    /// itself matches only paths that begin with it.
+    /// The paths that begin with `start` and match `regex` as a whole. If `start` cannot be written
+    /// literally in a route's `match`, `regex` itself matches only paths that begin with it.
     Regex {
         start: String,
         regex: String,

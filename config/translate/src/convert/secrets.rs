@@ -1,4 +1,5 @@
-//! Detects header and parameter values that may be secrets. The converted configuration has environment variables in their place.
+//! Detects header and parameter values that may be secrets. The converted configuration has
+//! environment variables in their place.
 
 /// Substrings that mark the name of a header or parameter as that of a secret.
 const SECRET_NAMES: [&str; 10] = [
@@ -14,8 +15,8 @@ const SECRET_NAMES: [&str; 10] = [
     "session",
 ];
 
-/// Whether a value may be a secret, judging by its name or by a long word of letters and digits in it. Placeholders and variables are
-/// ignored.
+/// Whether a value may be a secret, judging by its name or by a long word of letters and digits in
+/// it. Placeholders and variables are ignored.
 pub(super) fn may_be_secret(name: &str, value: &str) -> bool {
     let name = name.to_ascii_lowercase();
     // The name of a cookie before a placeholder is no secret either.

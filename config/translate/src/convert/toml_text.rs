@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 
 const LINE_MAX: usize = 150;
 
-/// The maximum number of reasons listed in the comments of a route that could not be converted and answers 503. One mistake can affect many
-/// routes, and a file can have many mistakes.
+/// The maximum number of reasons listed in the comments of a route that could not be converted and
+/// answers 503. One mistake can affect many routes, and a file can have many mistakes.
 const REASONS_MAX: usize = 8;
 
-/// The route keys that say which requests a route matches. A route that cannot be converted safely, and so answers 503, keeps them.
+/// The route keys that say which requests a route matches. A route that cannot be converted safely,
+/// and so answers 503, keeps them.
 pub(super) const MATCHING: [&str; 7] = [
     "id",
     "match",
@@ -28,7 +29,8 @@ pub(super) struct Table {
     pub(super) header: String,
     pub(super) comments: Vec<Comment>,
     pub(super) keys: Keys,
-    /// The reasons why the route could not be converted safely and answers 503 instead. Empty for a working route.
+    /// The reasons why the route could not be converted safely and answers 503 instead. Empty for a
+    /// working route.
     pub(super) closed: Vec<String>,
 }
 
@@ -44,8 +46,9 @@ impl Table {
         self.get(key).is_some()
     }
 
-    /// Appends the table to `text` as TOML, without its `comments`. For a route that could not be converted safely, the action and policies
-    /// are written only as comments, and the keys in `instead` take their place.
+    /// Appends the table to `text` as TOML, without its `comments`. For a route that could not be
+    /// converted safely, the action and policies are written only as comments, and the keys in
+    /// `instead` take their place.
     pub(super) fn write(&self, text: &mut String, instead: &Keys) {
         for reason in self.closed.iter().take(REASONS_MAX) {
             write_comment(text, &closed_line(reason));
@@ -84,7 +87,8 @@ pub(crate) fn write_comment(text: &mut String, comment: &str) {
     text.push('\n');
 }
 
-/// Converts a string in which `${NAME}` stands for an environment variable into a configuration value.
+/// Converts a string in which `${NAME}` stands for an environment variable into a configuration
+/// value.
 pub(super) fn text(text: &str) -> Value {
     match text
         .strip_prefix("${")
@@ -211,8 +215,8 @@ pub(crate) fn duration(milliseconds: u64) -> Value {
     format!("{}{name}", milliseconds / unit).into()
 }
 
-/// Returns the `balance` value that hashes by `key`. nginx and Kong keep a key at its endpoint however busy that is, so no endpoint may
-/// pass on its load.
+/// Returns the `balance` value that hashes by `key`. nginx and Kong keep a key at its endpoint
+/// however busy that is, so no endpoint may pass on its load.
 pub(super) fn balance_by_hash(key: &str) -> Value {
     json!({ "hash": key, "bound": 100 })
 }

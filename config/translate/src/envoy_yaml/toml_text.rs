@@ -1,4 +1,5 @@
-//! Writes a shoal limit for each path through a tree of Envoy rate limit descriptors, and a comment wherever shoal behaves differently.
+//! Writes a shoal limit for each path through a tree of Envoy rate limit descriptors, and a comment
+//! wherever shoal behaves differently.
 
 use super::{Descriptor, Domain, EnvoyYamlError, RateLimit};
 use crate::convert::toml_text::{quoted, quoted_list, written_key};
@@ -20,8 +21,8 @@ bind  = \"127.0.0.1:8081\"
 serve = [\"envoy_ratelimit\"]
 ";
 
-/// The Envoy rate limit descriptor keys whose values are not credentials. Only these become part of limit names, which appear in metrics
-/// and usage reports.
+/// The Envoy rate limit descriptor keys whose values are not credentials. Only these become part of
+/// limit names, which appear in metrics and usage reports.
 const PLAIN_KEYS: [&str; 8] = [
     "generic_key",
     "header_match",
@@ -144,7 +145,8 @@ fn collect<'a>(
     Ok(())
 }
 
-/// Whether some value matches both wildcard patterns. Only their ends matter: the parts between the first and last `*` can be concatenated.
+/// Whether some value matches both wildcard patterns. Only their ends matter: the parts between the
+/// first and last `*` can be concatenated.
 fn overlap(a: &str, b: &str) -> bool {
     let [(a_first, a_last), (b_first, b_last)] = [a, b].map(|pattern| {
         (

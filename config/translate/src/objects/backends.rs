@@ -1,5 +1,5 @@
-//! Translates a port of a Kubernetes Service into a shoal service. Routes that use the port with the same settings share one service, and
-//! so its connections and health state.
+//! Translates a port of a Kubernetes Service into a shoal service. Routes that use the port with
+//! the same settings share one service, and so its connections and health state.
 
 use super::{
     ObjectKey,
@@ -26,15 +26,16 @@ pub(super) struct Backend {
     settings: Settings,
 }
 
-/// The settings with which a route connects to the pods of a Kubernetes Service, such as HTTP/2, TLS and the certificate check.
+/// The settings with which a route connects to the pods of a Kubernetes Service, such as HTTP/2,
+/// TLS and the certificate check.
 #[derive(Clone, Default)]
 pub(super) struct ServiceVariant {
     pub(super) is_h2: bool,
     pub(super) is_tls: bool,
     pub(super) keys: Table,
     pub(super) check: Option<CertificateCheck>,
-    /// Distinguishes these connection settings from others for the same Kubernetes Service port. It stays the same when certificate files
-    /// are renewed.
+    /// Distinguishes these connection settings from others for the same Kubernetes Service port. It
+    /// stays the same when certificate files are renewed.
     pub(super) label: String,
 }
 
@@ -116,7 +117,8 @@ impl Backend {
         self.external_name.is_some() || cx.has_pods(&self.service, self.port)
     }
 
-    /// Adds a shoal service for this Kubernetes backend to the configuration fragment `part`, and returns the service's name.
+    /// Adds a shoal service for this Kubernetes backend to the configuration fragment `part`, and
+    /// returns the service's name.
     pub(super) fn define(&self, variant: &ServiceVariant, part: &mut PartDraft) -> String {
         let Self { service, port, .. } = self;
         let scheme = match variant {
@@ -137,7 +139,8 @@ impl Backend {
         if variant.is_tls {
             table.set("protocol", if variant.is_h2 { "h2" } else { "h1" });
         }
-        // Neither Gateway API nor ingress-nginx repeats a request that was answered. Open streams outlast a change of the service.
+        // Neither Gateway API nor ingress-nginx repeats a request that was answered. Open streams
+        // outlast a change of the service.
         table.set("retry.statuses", json!([]));
         table.set("pool.drain", "1d");
         table.overlay(&variant.keys);

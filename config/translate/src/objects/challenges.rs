@@ -1,9 +1,11 @@
-//! Recognises the paths of ACME HTTP-01 challenges, for which cert-manager creates Ingresses and HTTPRoutes.
+//! Recognises the paths of ACME HTTP-01 challenges, for which cert-manager creates Ingresses and
+//! HTTPRoutes.
 
 /// The path prefix of ACME challenges. Requests below it are not redirected to https.
 pub(super) const DIRECTORY: &str = "/.well-known/acme-challenge";
 
-/// Whether `path` is that of a single ACME HTTP-01 challenge. Only such a path, matched exactly, needs no login.
+/// Whether `path` is that of a single ACME HTTP-01 challenge. Only such a path, matched exactly,
+/// needs no login.
 pub(super) fn is_challenge(path: &str) -> bool {
     let token = path
         .strip_prefix(DIRECTORY)

@@ -1,5 +1,5 @@
-//! Gives the translation of one Kubernetes object access to its inputs. Every read is recorded as a dependency, so that the object is
-//! translated again only when one of those inputs changes.
+//! Gives the translation of one Kubernetes object access to its inputs. Every read is recorded as a
+//! dependency, so that the object is translated again only when one of those inputs changes.
 
 use super::{
     GATEWAY_GROUP, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore,
@@ -23,7 +23,8 @@ pub(super) enum Dependency {
     Object(ObjectKey),
     /// All Kubernetes objects of a kind in a namespace. An empty namespace means all namespaces.
     All(ObjectKind, Arc<str>),
-    /// A dependency on whether the Kubernetes API server refuses to list this kind of object in this namespace.
+    /// A dependency on whether the Kubernetes API server refuses to list this kind of object in
+    /// this namespace.
     Unknown(ObjectKind, Arc<str>),
     /// A dependency on whether a port of a Kubernetes Service has a pod that is ready.
     HasPods(Box<(ObjectKey, u16)>),
@@ -34,12 +35,13 @@ pub(super) enum Dependency {
     Host(Box<str>),
     /// A dependency on whether any Ingress has this path on this host.
     HostPath(Box<(String, String)>),
-    /// A dependency on the authentication providers, limits and defaults from the node's file or the cluster's configuration documents.
+    /// A dependency on the authentication providers, limits and defaults from the node's file or
+    /// the cluster's configuration documents.
     Shared,
 }
 
-/// The inputs that the translation of a Kubernetes object has read, each with a number that changes when the input does, as it was at that
-/// time.
+/// The inputs that the translation of a Kubernetes object has read, each with a number that changes
+/// when the input does, as it was at that time.
 pub(super) type Dependencies = Box<[(Dependency, u64)]>;
 
 /// A snapshot of everything that the translation of Kubernetes objects may read.
@@ -48,16 +50,17 @@ pub(super) struct Inputs<'a> {
     pub(super) store: &'a ObjectStore,
     pub(super) host: &'a dyn ObjectHost,
     pub(super) settings: &'a ObjectSettings,
-    /// The shared providers, limits and defaults. `None` while the node does not know the defaults of its cluster.
+    /// The shared providers, limits and defaults. `None` while the node does not know the defaults
+    /// of its cluster.
     pub(super) shared: Option<&'a SharedDefinitions>,
-    /// A set of shared definitions (providers, limits and defaults) that is always available, for building configuration fragments that use
-    /// none of them.
+    /// A set of shared definitions (providers, limits and defaults) that is always available, for
+    /// building configuration fragments that use none of them.
     pub(super) any_shared: &'a SharedDefinitions,
     pub(super) shared_stamp: u64,
     pub(super) parents: &'a HashMap<ObjectKey, Parent>,
     pub(super) hosts: &'a IngressHosts,
-    /// Whether the translation is for `shoal convert`, which assumes what only a Kubernetes cluster knows, and prints the resulting
-    /// configuration.
+    /// Whether the translation is for `shoal convert`, which assumes what only a Kubernetes cluster
+    /// knows, and prints the resulting configuration.
     pub(super) is_report: bool,
 }
 
@@ -89,7 +92,8 @@ impl Inputs<'_> {
 pub(super) struct Context<'a> {
     pub(super) inputs: Inputs<'a>,
     seen: RefCell<Vec<Dependency>>,
-    /// The configuration fragments from the previous translation of the Kubernetes object, which are reused if they would be the same.
+    /// The configuration fragments from the previous translation of the Kubernetes object, which
+    /// are reused if they would be the same.
     pub(super) earlier: RefCell<Vec<BuiltPart>>,
     /// The problems to report as Kubernetes Events, each with its reason.
     notes: RefCell<Vec<Problem>>,
@@ -148,7 +152,8 @@ impl<'a> Context<'a> {
         self.readable(self.body(key)?.read())
     }
 
-    /// Returns a Kubernetes object that could be parsed. An unreadable one counts as missing, and an Event says so.
+    /// Returns a Kubernetes object that could be parsed. An unreadable one counts as missing, and
+    /// an Event says so.
     pub(super) fn readable<T>(&self, read: Result<T, Unreadable>) -> Option<T> {
         read.map_err(|why| self.note(Reason::Unreadable, why.to_string()))
             .ok()
@@ -168,7 +173,8 @@ impl<'a> Context<'a> {
         self.inputs.is_report || self.holds(Dependency::HasPods(Box::new((service.clone(), port))))
     }
 
-    /// Returns the Kubernetes objects of a kind in a namespace, oldest first, and records the dependency on them.
+    /// Returns the Kubernetes objects of a kind in a namespace, oldest first, and records the
+    /// dependency on them.
     pub(super) fn all(&self, kind: ObjectKind, namespace: &Arc<str>) -> Vec<&'a Arc<Body>> {
         self.depend_on(Dependency::All(kind, Arc::clone(namespace)));
         let mut all: Vec<_> = self.inputs.store.all(kind, namespace).collect();
@@ -309,8 +315,9 @@ impl<'a> Context<'a> {
         Ok(path)
     }
 
-    /// Resolves a Gateway API reference to an object of the core API group. A target in another namespace needs a ReferenceGrant there.
-    /// `kinds` lists the allowed kinds, the default first. `wrong_kind` is the reason that is reported for any other kind.
+    /// Resolves a Gateway API reference to an object of the core API group. A target in another
+    /// namespace needs a ReferenceGrant there. `kinds` lists the allowed kinds, the default first.
+    /// `wrong_kind` is the reason that is reported for any other kind.
     pub(super) fn reference(
         &self,
         from: &ObjectKey,

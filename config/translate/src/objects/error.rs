@@ -1,4 +1,5 @@
-//! The errors of translating Kubernetes objects. They become text in a status condition, an Event, or a route that refuses requests.
+//! The errors of translating Kubernetes objects. They become text in a status condition, an Event,
+//! or a route that refuses requests.
 //!
 //! Each message includes its cause, because a condition or an Event has only one message.
 
@@ -127,7 +128,8 @@ pub(super) enum UrlError {
 pub(super) enum PartError {
     #[error("{}{source}", origin_prefix(.origin))]
     Invalid {
-        /// Where the faulty value comes from. `None` if it is from the Kubernetes object itself, or no single value is at fault.
+        /// Where the faulty value comes from. `None` if it is from the Kubernetes object itself, or
+        /// no single value is at fault.
         origin: Option<Origin>,
         source: CheckError,
     },

@@ -1,4 +1,5 @@
-//! Translates Kubernetes Gateways and ListenerSets: determines their listeners, the sockets that serve those listeners, and their status.
+//! Translates Kubernetes Gateways and ListenerSets: determines their listeners, the sockets that
+//! serve those listeners, and their status.
 
 mod listeners;
 mod service;
@@ -60,9 +61,11 @@ pub(super) struct Parent {
     pub(super) gateway: Arc<GatewayFacts>,
     pub(super) listeners: Vec<Listener>,
     conditions: Vec<Value>,
-    /// The additional status fields of a Gateway: its addresses, and the number of its ListenerSets.
+    /// The additional status fields of a Gateway: its addresses, and the number of its
+    /// ListenerSets.
     more_status: Value,
-    /// A value that changes whenever something changes that the routes of this Gateway or ListenerSet depend on.
+    /// A value that changes whenever something changes that the routes of this Gateway or
+    /// ListenerSet depend on.
     pub(super) stamp: u64,
 }
 
@@ -70,7 +73,8 @@ pub(super) struct Parent {
 #[derive(Hash)]
 pub(super) struct GatewayFacts {
     pub(super) key: ObjectKey,
-    /// The name of the ConfigMap with the Gateway's route defaults. With `Err`, the Gateway's routes refuse all requests.
+    /// The name of the ConfigMap with the Gateway's route defaults. With `Err`, the Gateway's
+    /// routes refuse all requests.
     pub(super) settings: Result<Option<String>, Problem>,
     /// The Secret with the client certificate that is presented to pods.
     pub(super) client_certificate: Result<Option<ObjectKey>, Problem>,
@@ -86,13 +90,16 @@ pub(super) struct Gateways {
     pub(super) files: ObjectFiles,
     /// The desired status of the GatewayClass, and the desired Services of the Gateways.
     pub(super) wishes: Vec<(ObjectKey, Arc<str>)>,
-    /// The host names claimed by ListenerSets outside their Gateway's namespace, each with its ListenerSet.
+    /// The host names claimed by ListenerSets outside their Gateway's namespace, each with its
+    /// ListenerSet.
     pub(super) claims: Vec<(Arc<Body>, Claim)>,
-    /// The problems to report as Kubernetes Events in addition to the status conditions, each with its object.
+    /// The problems to report as Kubernetes Events in addition to the status conditions, each with
+    /// its object.
     pub(super) notes: Vec<(ObjectKey, Problem)>,
 }
 
-/// The host names that were denied to listeners, each with the namespace that already owns the host.
+/// The host names that were denied to listeners, each with the namespace that already owns the
+/// host.
 pub(super) type TakenHosts = HashMap<Claim, Arc<str>>;
 
 /// Returns the name of the scope in which the routes of a Gateway or ListenerSet compete for hosts.
@@ -182,8 +189,8 @@ impl Gateways {
             .unwrap_or_default()
     }
 
-    /// Records the hosts that a ListenerSet outside its Gateway's namespace claims, and refuses its listeners for hosts that other
-    /// namespaces own.
+    /// Records the hosts that a ListenerSet outside its Gateway's namespace claims, and refuses its
+    /// listeners for hosts that other namespaces own.
     fn claim_hosts(
         &mut self,
         (set, gateway): (&Arc<Body>, &ObjectKey),
@@ -375,8 +382,9 @@ impl Gateways {
             .insert(key.clone(), Parent::new(&facts, own, conditions, more));
     }
 
-    /// Adds a catch-all 404 route for the host name of each Gateway listener that is more specific than another on the same port. A host
-    /// belongs to its most specific listener, so a request without a route there must not match a route of a less specific one.
+    /// Adds a catch-all 404 route for the host name of each Gateway listener that is more specific
+    /// than another on the same port. A host belongs to its most specific listener, so a request
+    /// without a route there must not match a route of a less specific one.
     fn end_hosts(
         &mut self,
         gateway: &ObjectKey,
@@ -493,7 +501,8 @@ impl GatewayFacts {
     }
 }
 
-/// Checks a Gateway's settings ConfigMap on a trial route, so that the Gateway reports its errors before any route is attached.
+/// Checks a Gateway's settings ConfigMap on a trial route, so that the Gateway reports its errors
+/// before any route is attached.
 fn checked_settings(
     gateway: &ObjectKey,
     reference: &Reference,
@@ -554,7 +563,8 @@ impl Parent {
         }
     }
 
-    /// Returns the status of the Gateway or ListenerSet. `attached` counts the routes of the listener at an index.
+    /// Returns the status of the Gateway or ListenerSet. `attached` counts the routes of the
+    /// listener at an index.
     pub(super) fn status(&self, attached: impl Fn(usize) -> u32) -> Value {
         let mut status = self.more_status.clone();
         status["conditions"] = self.conditions.clone().into();

@@ -1,6 +1,7 @@
 //! Translates Kubernetes Ingresses, following the annotations and the behaviour of ingress-nginx.
 //!
-//! An Ingress with an access restriction that shoal does not understand fails closed: its routes still match their requests and answer 503.
+//! An Ingress with an access restriction that shoal does not understand fails closed: its routes
+//! still match their requests and answer 503.
 
 mod access;
 mod affinity;
@@ -41,7 +42,8 @@ use serde_json::{Value, json};
 use snippets::{ConvertedHost, RuleList};
 use std::sync::Arc;
 
-/// The priority of fallback routes, such as that to a default backend: below all paths, and above the host's final 404.
+/// The priority of fallback routes, such as that to a default backend: below all paths, and above
+/// the host's final 404.
 const FALLBACK_PRIORITY: i32 = -1;
 
 struct IngressTranslation<'a, 'c> {
@@ -74,7 +76,8 @@ impl HostName<'_> {
     }
 }
 
-/// Translates an Ingress into configuration fragments. Returns `None` if it is unreadable or of another class.
+/// Translates an Ingress into configuration fragments. Returns `None` if it is unreadable or of
+/// another class.
 pub(super) fn translate(
     body: &Body,
     settings: &IngressSettings,
@@ -276,8 +279,8 @@ impl IngressTranslation<'_, '_> {
         }
     }
 
-    /// Adds routes for the rules converted from a host's nginx snippets that lead to a path of this Ingress. The first Ingress of the host
-    /// also gets the rules that lead to no path.
+    /// Adds routes for the rules converted from a host's nginx snippets that lead to a path of this
+    /// Ingress. The first Ingress of the host also gets the rules that lead to no path.
     fn add_converted(&mut self, name: HostName<'_>, converted: &ConvertedHost, lists: &[RuleList]) {
         let rules: Vec<_> = lists
             .iter()
@@ -343,7 +346,8 @@ impl IngressTranslation<'_, '_> {
         }
     }
 
-    /// If `is_tls` is set, restricts the match to the listeners with or without TLS, and returns `None` if there are no such listeners.
+    /// If `is_tls` is set, restricts the match to the listeners with or without TLS, and returns
+    /// `None` if there are no such listeners.
     fn with_conditions(&self, mut found: PathMatch, is_tls: Option<bool>) -> Option<PathMatch> {
         let Some(is_tls) = is_tls else {
             return Some(found);
@@ -358,8 +362,9 @@ impl IngressTranslation<'_, '_> {
         (!names.is_empty()).then_some(found)
     }
 
-    /// Adds the routes that belong to an Ingress host as a whole: its redirects and its catch-all 404. That route keeps requests for the
-    /// host from matching the routes of a wildcard or default host.
+    /// Adds the routes that belong to an Ingress host as a whole: its redirects and its
+    /// catch-all 404. That route keeps requests for the host from matching the routes of a wildcard
+    /// or default host.
     fn add_host(&mut self, number: usize, name: HostName<'_>) {
         let id = name.id(format_args!("host{number}"));
         let of_host = |path: &str| Table::default().with("match", format!("{}{path}", name.name));

@@ -1,6 +1,8 @@
-//! Merges the fragments translated from Kubernetes objects into the configuration from the node's file or the cluster's documents.
+//! Merges the fragments translated from Kubernetes objects into the configuration from the node's
+//! file or the cluster's documents.
 //!
-//! Routes are ordered by the age of their objects. Equally specific routes keep that order, so the older one wins.
+//! Routes are ordered by the age of their objects. Equally specific routes keep that order, so the
+//! older one wins.
 
 use super::{
     ObjectKey,
@@ -21,8 +23,8 @@ use std::{
     sync::Arc,
 };
 
-/// Merges the fragments translated from Kubernetes objects into a configuration. It reuses what has not changed, so that the node need not
-/// prepare that again.
+/// Merges the fragments translated from Kubernetes objects into a configuration. It reuses what has
+/// not changed, so that the node need not prepare that again.
 #[derive(Clone, Default)]
 pub(super) struct Merger {
     /// The services with their current pods. A change of pods leaves routes as they are.
@@ -32,7 +34,8 @@ pub(super) struct Merger {
     routes: Arc<RoutingTable>,
 }
 
-/// The accumulated routes, services, limits, providers and files translated from all Kubernetes objects.
+/// The accumulated routes, services, limits, providers and files translated from all Kubernetes
+/// objects.
 struct Sum {
     routes: Vec<Arc<Route>>,
     services: Vec<Arc<ServiceConfig>>,
@@ -45,7 +48,8 @@ struct Sum {
 }
 
 impl Merger {
-    /// Updates all services with their current pods, and returns whether any endpoints have changed.
+    /// Updates all services with their current pods, and returns whether any endpoints have
+    /// changed.
     pub(super) fn update_pods(&mut self, pods: &Pods<'_>) -> bool {
         self.services
             .values_mut()
@@ -54,7 +58,8 @@ impl Merger {
             })
     }
 
-    /// Returns the Kubernetes Services whose EndpointSlices point at a port of shoal's own pods. Such endpoints get no requests.
+    /// Returns the Kubernetes Services whose EndpointSlices point at a port of shoal's own pods.
+    /// Such endpoints get no requests.
     pub(super) fn services_at_own_ports(&self) -> BTreeSet<&ObjectKey> {
         let sources = self
             .services
@@ -77,7 +82,8 @@ impl Merger {
             .objects
             .as_ref()
             .expect("only a configuration with objects is merged");
-        // All get a number, served or not, and keep it in their parts. Those of `base` come first, and so keep theirs.
+        // All get a number, served or not, and keep it in their parts. Those of `base` come first,
+        // and so keep theirs.
         let mut routes = base.routes.as_slice().to_vec();
         let of_objects = objects
             .iter_mut()

@@ -14,7 +14,8 @@ pub(super) const SETTINGS_ANNOTATION: &str = "shoal/settings";
 /// The label that names the GatewayClass on the Services that shoal creates for Gateways.
 pub(super) const CLASS_LABEL: &str = "shoal/gateway-class";
 
-/// A Kubernetes object as it was last seen. Its JSON is kept as a string, which takes a tenth of the memory.
+/// A Kubernetes object as it was last seen. Its JSON is kept as a string, which takes a tenth of
+/// the memory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Object {
     pub(super) body: Arc<Body>,
@@ -29,7 +30,8 @@ pub(super) struct Body {
     pub(super) key: ObjectKey,
     pub(super) uid: Box<str>,
     pub(super) generation: u64,
-    /// The creation time in seconds since 1970. An object that has not been created yet counts as the youngest.
+    /// The creation time in seconds since 1970. An object that has not been created yet counts as
+    /// the youngest.
     pub(super) created: i64,
     json: Box<str>,
 }
@@ -47,7 +49,8 @@ impl Body {
         self.read::<WithSpec<T>>().map(|object| object.spec)
     }
 
-    /// Checks that the fields which shoal reads from this Kubernetes object have the types that its kind specifies.
+    /// Checks that the fields which shoal reads from this Kubernetes object have the types that its
+    /// kind specifies.
     pub(super) fn check(&self) -> Result<(), Unreadable> {
         match self.key.kind {
             ObjectKind::Namespace => self.read::<specs::Namespace>().map(drop),
@@ -68,7 +71,8 @@ impl Body {
         }
     }
 
-    /// Returns the sort key by which Kubernetes objects win a tie: the oldest first, then by namespace and name.
+    /// Returns the sort key by which Kubernetes objects win a tie: the oldest first, then by
+    /// namespace and name.
     pub(super) fn age(&self) -> (i64, &str, &str, ObjectKind) {
         (
             self.created,
@@ -80,8 +84,8 @@ impl Body {
 }
 
 impl Object {
-    /// Reads a Kubernetes object, keeping only the fields that shoal uses. The annotations of a Secret are dropped, because they may have
-    /// its data.
+    /// Reads a Kubernetes object, keeping only the fields that shoal uses. The annotations of a
+    /// Secret are dropped, because they may have its data.
     pub fn read(kind: ObjectKind, object: &Value) -> Self {
         let metadata = &object["metadata"];
         let spec = &object["spec"];
@@ -158,7 +162,8 @@ impl Object {
         }
     }
 
-    /// Returns a slight overestimate of the object's size as JSON, so that the buffer for the saved copy of all objects need not grow.
+    /// Returns a slight overestimate of the object's size as JSON, so that the buffer for the saved
+    /// copy of all objects need not grow.
     pub(super) fn size_in_copy(&self) -> usize {
         256 + self.key().namespace.len() + self.key().name.len() + self.body.json.len() * 4 / 3
     }
@@ -182,18 +187,20 @@ pub struct ObjectData {
     pub pair_problem: Option<String>,
     /// Why `ca.crt` has no usable CA certificates.
     pub authorities_problem: Option<String>,
-    /// What is wrong with the renewed certificate and key, while those of an earlier version of the Secret stay in use.
+    /// What is wrong with the renewed certificate and key, while those of an earlier version of the
+    /// Secret stay in use.
     pub renewal_problem: Option<String>,
-    /// The `resourceVersion` at which the data in `files` last changed. It is part of the paths of these files.
+    /// The `resourceVersion` at which the data in `files` last changed. It is part of the paths of
+    /// these files.
     pub files_version: Arc<str>,
-    /// Whether this is a stand-in for a Secret that cannot be read, used where only routes are checked. It has every key, with empty
-    /// content.
+    /// Whether this is a stand-in for a Secret that cannot be read, used where only routes are
+    /// checked. It has every key, with empty content.
     pub is_assumed: bool,
 }
 
 impl ObjectData {
-    /// Returns this Secret or ConfigMap data as the successor of the version `earlier`. If a certificate renewal is broken, the certificate
-    /// and key that have worked are kept.
+    /// Returns this Secret or ConfigMap data as the successor of the version `earlier`. If a
+    /// certificate renewal is broken, the certificate and key that have worked are kept.
     pub(super) fn following(mut self, earlier: Option<&Self>) -> Self {
         self.files_version = Arc::clone(&self.version);
         let Some(earlier) = earlier.filter(|earlier| !earlier.is_assumed) else {

@@ -1,8 +1,9 @@
-//! Decides which Kubernetes namespace owns each host name, unless namespaces are allowed to share hosts.
+//! Decides which Kubernetes namespace owns each host name, unless namespaces are allowed to share
+//! hosts.
 //!
-//! A namespace keeps a host for as long as one of its objects names it. An unowned host goes to the oldest object that names it. An
-//! object's creation time does not show when the host was added to it, so the owners are recorded in a ConfigMap, which new shoal pods
-//! read.
+//! A namespace keeps a host for as long as one of its objects names it. An unowned host goes to the
+//! oldest object that names it. An object's creation time does not show when the host was added to
+//! it, so the owners are recorded in a ConfigMap, which new shoal pods read.
 
 use super::{ObjectKey, ObjectStore, gateways::covers};
 use serde_json::json;
@@ -13,14 +14,15 @@ use std::{
 };
 
 const RECORD_KEY: &str = "owners";
-/// The maximum size in bytes of the record of host owners. An API server accepts no ConfigMap over 1 MiB.
+/// The maximum size in bytes of the record of host owners. An API server accepts no ConfigMap over
+/// 1 MiB.
 const RECORD_SIZE_MAX: usize = 1_000_000;
 
 /// A Kubernetes namespace's request to use a host name, which only one namespace may own.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Claim {
-    /// The scope within which namespaces compete for a host name: all Ingresses, a Gateway, or a ListenerSet outside its Gateway's
-    /// namespace.
+    /// The scope within which namespaces compete for a host name: all Ingresses, a Gateway, or a
+    /// ListenerSet outside its Gateway's namespace.
     pub(super) scope: Arc<str>,
     pub(super) host: String,
     /// The namespace that claims the host. Empty for the node's own configuration.
@@ -31,17 +33,19 @@ pub(super) struct Claim {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum ClaimKind {
     Routes,
-    /// A Gateway API listener claims the host name. A new claim to a wildcard is refused if another namespace owns a host below it, because
-    /// the listener would get that host's requests too.
+    /// A Gateway API listener claims the host name. A new claim to a wildcard is refused if another
+    /// namespace owns a host below it, because the listener would get that host's requests too.
     Listener,
-    /// An Ingress claims the host name as an alias of its own host. An alias gets only host names that no route names.
+    /// An Ingress claims the host name as an alias of its own host. An alias gets only host names
+    /// that no route names.
     Alias,
-    /// The host is named for an ACME challenge. This gives no ownership, and is refused if another namespace owns the host.
+    /// The host is named for an ACME challenge. This gives no ownership, and is refused if another
+    /// namespace owns the host.
     Challenge,
 }
 
-/// Records which Kubernetes namespace owns each host name. The key identifies a granted claim to a host name, and the value is the
-/// namespace that made it.
+/// Records which Kubernetes namespace owns each host name. The key identifies a granted claim to a
+/// host name, and the value is the namespace that made it.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub(super) struct OwnerRecord(BTreeMap<String, Arc<str>>);
 
@@ -72,8 +76,8 @@ impl Claim {
 }
 
 impl HostOwners {
-    /// Decides which namespace owns each host. `claims` are ordered by the age of their objects. `records` are earlier decisions, of which
-    /// the first takes precedence.
+    /// Decides which namespace owns each host. `claims` are ordered by the age of their objects.
+    /// `records` are earlier decisions, of which the first takes precedence.
     pub(super) fn decide(claims: &[&Claim], records: [&OwnerRecord; 2]) -> Self {
         let mut ranked = Vec::with_capacity(claims.len());
         for claim in claims {
@@ -82,7 +86,8 @@ impl HostOwners {
                 .iter()
                 .position(|record| record.0.get(&key) == Some(&claim.namespace));
             let is_late = matches!(claim.kind, ClaimKind::Alias | ClaimKind::Challenge);
-            // Of two recorded hosts, the one below a wildcard was there first, or it would not have been granted.
+            // Of two recorded hosts, the one below a wildcard was there first, or it would not have
+            // been granted.
             let narrowness = record.map(|_| {
                 Reverse((
                     claim.host.matches('.').count(),
@@ -168,8 +173,8 @@ impl OwnerRecord {
         )
     }
 
-    /// Returns, as JSON, the ConfigMap that records which namespace owns each host according to `parts`. `Ok(None)` if the existing
-    /// ConfigMap is up to date, or if its content is not known.
+    /// Returns, as JSON, the ConfigMap that records which namespace owns each host according to
+    /// `parts`. `Ok(None)` if the existing ConfigMap is up to date, or if its content is not known.
     pub(super) fn wish(
         parts: [&Self; 2],
         store: &ObjectStore,

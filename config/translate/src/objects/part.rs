@@ -1,5 +1,5 @@
-//! The configuration fragment (part) that one rule of a Kubernetes object becomes: its routes, and the services, limits and providers that
-//! they name.
+//! The configuration fragment (part) that one rule of a Kubernetes object becomes: its routes, and
+//! the services, limits and providers that they name.
 
 use super::{
     ObjectKey, ObjectKind, PART_FILE,
@@ -30,8 +30,8 @@ const MATCHING: [&str; 7] = [
     "priority",
 ];
 
-/// The priority of the catch-all route that refuses a host's requests when no other route matches. It is below the routes of all rules,
-/// which have no priority or a positive one.
+/// The priority of the catch-all route that refuses a host's requests when no other route matches.
+/// It is below the routes of all rules, which have no priority or a positive one.
 pub(super) const LAST_PRIORITY: i32 = -2;
 
 #[derive(Clone, Default)]
@@ -41,7 +41,8 @@ pub(super) struct PartDraft {
     pub(super) definitions: BTreeMap<(String, String), Table>,
     pub(super) routes: Vec<RouteDraft>,
     pub(super) files: ObjectFiles,
-    /// Whether this configuration fragment refers to a definition from the node's file or the cluster's configuration documents.
+    /// Whether this configuration fragment refers to a definition from the node's file or the
+    /// cluster's configuration documents.
     pub(super) uses_shared: bool,
 }
 
@@ -63,9 +64,11 @@ pub(super) struct BuiltPart {
     fingerprint: u64,
     pub(super) routes: Box<[Arc<Route>]>,
     pub(super) services: Box<[BuiltService]>,
-    /// Rarely used fields (limits, providers, files and TOML text), boxed to keep this struct small.
+    /// Rarely used fields (limits, providers, files and TOML text), boxed to keep this struct
+    /// small.
     pub(super) rest: Option<Box<PartRest>>,
-    /// The Gateway that serves this piece of configuration, if it was translated from a Gateway API route.
+    /// The Gateway that serves this piece of configuration, if it was translated from a Gateway API
+    /// route.
     pub(super) gateway: Option<ObjectKey>,
 }
 
@@ -74,20 +77,23 @@ pub(super) struct PartRest {
     pub(super) limits: Vec<Arc<Limit>>,
     pub(super) providers: Vec<Arc<AuthProvider>>,
     pub(super) files: Arc<ObjectFiles>,
-    /// The configuration fragment translated from a Kubernetes object, as TOML. Set only for `shoal convert`.
+    /// The configuration fragment translated from a Kubernetes object, as TOML. Set only for
+    /// `shoal convert`.
     pub(super) text: String,
 }
 
 #[derive(Clone)]
 pub(super) struct BuiltService {
     pub(super) config: Arc<ServiceConfig>,
-    /// A hash of the service's settings. Configuration fragments that define a service of the same name share that service.
+    /// A hash of the service's settings. Configuration fragments that define a service of the same
+    /// name share that service.
     pub(super) fingerprint: u64,
     pub(super) pods: Option<PodSource>,
 }
 
 impl RouteDraft {
-    /// Returns a route with the same match that refuses all requests, so that no wider route gets them.
+    /// Returns a route with the same match that refuses all requests, so that no wider route gets
+    /// them.
     pub(super) fn refusing(&self, refusal: RouteRefusal) -> Self {
         let status = match refusal {
             RouteRefusal::NoRoute => 404,
@@ -137,7 +143,8 @@ impl PartDraft {
             .collect()
     }
 
-    /// Returns the configuration fragment translated from a Kubernetes object as TOML, for `shoal convert`.
+    /// Returns the configuration fragment translated from a Kubernetes object as TOML, for
+    /// `shoal convert`.
     fn text(&self) -> String {
         let mut text = String::new();
         for (kind, name, table) in self.tables() {
@@ -287,8 +294,8 @@ impl PartDraft {
     }
 }
 
-/// Builds configuration in which `routes` keep their matches but refuse all requests. A route whose match is invalid too is dropped, and
-/// the last such error is also returned.
+/// Builds configuration in which `routes` keep their matches but refuse all requests. A route whose
+/// match is invalid too is dropped, and the last such error is also returned.
 pub(super) fn closed(
     routes: &[RouteDraft],
     why: &str,

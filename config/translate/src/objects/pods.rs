@@ -1,5 +1,5 @@
-//! Sets the endpoints of each service to the current pods of its Kubernetes Service, and prevents Services of other namespaces from
-//! targeting the ports of shoal's own pods.
+//! Sets the endpoints of each service to the current pods of its Kubernetes Service, and prevents
+//! Services of other namespaces from targeting the ports of shoal's own pods.
 
 use super::{
     ObjectHost, ObjectKey, ObjectKind, ObjectStore, fingerprint,
@@ -20,14 +20,16 @@ pub(super) struct PodSource {
     pub(super) service: ObjectKey,
     pub(super) port: u16,
     pub(super) tls: bool,
-    /// A hash of the inputs that the service's endpoints were made from. `None` before the first update.
+    /// A hash of the inputs that the service's endpoints were made from. `None` before the first
+    /// update.
     pub(super) stamp: Option<u64>,
-    /// Whether one of the Service's endpoints was left out, because its address and port are those of one of shoal's own pods.
+    /// Whether one of the Service's endpoints was left out, because its address and port are those
+    /// of one of shoal's own pods.
     pub(super) names_own_port: bool,
 }
 
-/// The addresses and ports on which shoal's own pods listen. An EndpointSlice that names them would publish shoal's metrics, or an internal
-/// Gateway.
+/// The addresses and ports on which shoal's own pods listen. An EndpointSlice that names them would
+/// publish shoal's metrics, or an internal Gateway.
 #[derive(Hash)]
 struct OwnPorts {
     /// The addresses and port ranges that this node binds.

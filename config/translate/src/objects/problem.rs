@@ -1,4 +1,5 @@
-//! A problem with a Kubernetes object: the reason and message that are reported in a status condition or an Event.
+//! A problem with a Kubernetes object: the reason and message that are reported in a status
+//! condition or an Event.
 
 use strum::IntoStaticStr;
 
@@ -75,7 +76,8 @@ pub(super) enum Reason {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Consequence {
     None,
-    /// All routes of the Kubernetes object are served, but a caller could notice a difference from what the object specifies.
+    /// All routes of the Kubernetes object are served, but a caller could notice a difference from
+    /// what the object specifies.
     Difference,
     /// A route of the Kubernetes object refuses all requests, or is missing.
     Fault,

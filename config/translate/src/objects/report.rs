@@ -1,8 +1,8 @@
-//! Implements `shoal convert` for Kubernetes objects: prints the configuration that a node would serve for them, and reports which objects
-//! would not work.
+//! Implements `shoal convert` for Kubernetes objects: prints the configuration that a node would
+//! serve for them, and reports which objects would not work.
 //!
-//! Ingress and Gateway class names are ignored. Services, Secrets and Gateways that are referenced but not in the input are assumed to
-//! exist.
+//! Ingress and Gateway class names are ignored. Services, Secrets and Gateways that are referenced
+//! but not in the input are assumed to exist.
 
 mod config_map;
 
@@ -37,16 +37,18 @@ kubernetes.ingress = { listen = ["http", "https"], unverified_tls = true }
 
 /// The report of `shoal convert` on what a node would serve for a set of Kubernetes objects.
 pub struct ObjectReport {
-    /// The translated configuration as TOML, with the findings on each Kubernetes object as comments.
+    /// The translated configuration as TOML, with the findings on each Kubernetes object as
+    /// comments.
     pub text: String,
     /// The findings on the Kubernetes objects without the translated configuration, one per line.
     pub lines: Vec<String>,
     /// The number of Ingresses and routes.
     pub all: usize,
-    /// The number of Ingresses and Gateway API routes that shoal would serve as written, with no difference that a caller could notice.
+    /// The number of Ingresses and Gateway API routes that shoal would serve as written, with no
+    /// difference that a caller could notice.
     pub working: usize,
-    /// Whether shoal would serve every Ingress, route and Gateway, and the settings in the ConfigMap of ingress-nginx, with no difference
-    /// that a caller could notice.
+    /// Whether shoal would serve every Ingress, route and Gateway, and the settings in the
+    /// ConfigMap of ingress-nginx, with no difference that a caller could notice.
     pub is_same: bool,
 }
 
@@ -65,7 +67,8 @@ pub fn is_kubernetes(document: &Value) -> bool {
         .any(|(kind, object)| is_served(kind) || config_map::is_of_ingress_nginx(kind, object))
 }
 
-/// Returns the Kubernetes objects in YAML documents, including those in lists as `kubectl get` prints them. Unsupported kinds are skipped.
+/// Returns the Kubernetes objects in YAML documents, including those in lists as `kubectl get`
+/// prints them. Unsupported kinds are skipped.
 pub fn objects_of(documents: &[Value]) -> Vec<(ObjectKind, &Value)> {
     let all = documents.iter().flat_map(|document| {
         let listed_kind = text(&document["kind"]).strip_suffix("List");
@@ -97,7 +100,8 @@ pub fn objects_of(documents: &[Value]) -> Vec<(ObjectKind, &Value)> {
 }
 
 impl ObjectStore {
-    /// Adds a Kubernetes object as it would be after `kubectl apply`. One that exists keeps its age. Secrets are replaced by stand-ins.
+    /// Adds a Kubernetes object as it would be after `kubectl apply`. One that exists keeps its
+    /// age. Secrets are replaced by stand-ins.
     pub fn put_draft(&mut self, kind: ObjectKind, object: &Value) {
         let mut new = Object::read(kind, object);
         if let Some((known, body)) = self.get(new.key()).zip(Arc::get_mut(&mut new.body)) {
@@ -335,7 +339,8 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
 }
 
 impl ObjectReport {
-    /// Adds the verdict on a Kubernetes object and its problems to the report, and returns whether the object works.
+    /// Adds the verdict on a Kubernetes object and its problems to the report, and returns whether
+    /// the object works.
     fn add(&mut self, key: &ObjectKey, notes: &[Problem]) -> bool {
         let worst = notes
             .iter()

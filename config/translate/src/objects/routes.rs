@@ -1,4 +1,5 @@
-//! Translates HTTPRoutes and GRPCRoutes: attaches them to Gateway listeners, turns their rules into routes, and computes their status.
+//! Translates HTTPRoutes and GRPCRoutes: attaches them to Gateway listeners, turns their rules into
+//! routes, and computes their status.
 
 mod filters;
 pub(super) mod matches;
@@ -63,7 +64,8 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
         let attached = attach(written, (&key, parent), route, &spec, cx);
         for (position, hosts) in attached.iter().flatten() {
             outcome.attached.push((key.clone(), *position));
-            // cert-manager answers for the Gateway's certificates from the Gateway's namespace, whichever namespace owns the hosts.
+            // cert-manager answers for the Gateway's certificates from the Gateway's namespace,
+            // whichever namespace owns the hosts.
             if !(cx.inputs.settings.shared_hosts
                 || is_solver && route.key.namespace == parent.gateway.key.namespace)
             {
@@ -125,7 +127,8 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             .filter(|place| !place.hosts.is_empty()),
         rules,
     );
-    // What a rule names is resolved also where it is not served, for the status and for the policies.
+    // What a rule names is resolved also where it is not served, for the status and for the
+    // policies.
     for (_, gateway, _) in &parents {
         if places.iter().all(|place| place.gateway.key != gateway.key) {
             places.push(Place {
@@ -161,8 +164,9 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
     outcome
 }
 
-/// Records the host names that a Gateway API route claims for its namespace. The route also claims a host for which a ListenerSet outside
-/// the Gateway's namespace has a more specific listener: the two claims then decide which gets the host.
+/// Records the host names that a Gateway API route claims for its namespace. The route also claims
+/// a host for which a ListenerSet outside the Gateway's namespace has a more specific listener: the
+/// two claims then decide which gets the host.
 fn claim_hosts(
     (route, kind): (&ObjectKey, ClaimKind),
     hosts: &[String],
@@ -195,7 +199,8 @@ fn claim_hosts(
     }
 }
 
-/// Returns the indexes of the listeners that a route attaches to, each with the hosts that it has in common with the route.
+/// Returns the indexes of the listeners that a route attaches to, each with the hosts that it has
+/// in common with the route.
 fn attach(
     written: &ParentRef,
     (key, parent): (&ObjectKey, &Parent),
@@ -264,7 +269,8 @@ fn attach(
     Ok(with_hosts)
 }
 
-/// Merges the socket groups of one Gateway that have the same hosts, unless a rule redirects, which depends on the port.
+/// Merges the socket groups of one Gateway that have the same hosts, unless a rule redirects, which
+/// depends on the port.
 fn joined<'a>(places: impl Iterator<Item = Place<'a>>, rules: &[Rule]) -> Vec<Place<'a>> {
     let redirects = rules
         .iter()
@@ -314,7 +320,8 @@ impl RuleProblems {
     }
 }
 
-/// Returns the Kubernetes status of a Gateway API route that is not served although its parents would accept it.
+/// Returns the Kubernetes status of a Gateway API route that is not served although its parents
+/// would accept it.
 pub(super) fn refused_status(status: &str, problem: &Problem) -> String {
     let mut status: Value = serde_json::from_str(status).unwrap_or_default();
     for parent in status["parents"].as_array_mut().into_iter().flatten() {

@@ -1,7 +1,8 @@
-//! Reads a ConfigMap with shoal settings, and decides which resources of the node and of the ConfigMap's namespace they may refer to.
+//! Reads a ConfigMap with shoal settings, and decides which resources of the node and of the
+//! ConfigMap's namespace they may refer to.
 //!
-//! The providers and limits that a ConfigMap defines apply to the routes that use it, and get names that cannot collide with those of
-//! another ConfigMap.
+//! The providers and limits that a ConfigMap defines apply to the routes that use it, and get names
+//! that cannot collide with those of another ConfigMap.
 
 use super::{
     ObjectKey, ObjectKind,
@@ -21,8 +22,8 @@ use toml::de::{DeTable, DeValue};
 pub(super) const FILE: &str = "shoal.toml";
 pub(super) const SIZE_MAX: usize = 64 << 10;
 
-/// The route keys that a settings ConfigMap may have: no match, no action, and nothing that reaches beyond the route, as `purge`, `process`
-/// and `mirror` would.
+/// The route keys that a settings ConfigMap may have: no match, no action, and nothing that reaches
+/// beyond the route, as `purge`, `process` and `mirror` would.
 #[rustfmt::skip]
 const ROUTE_KEYS: &[&str] = &[
     "auth", "scopes", "roles", "claims", "require", "allow", "deny", "cors", "limit", "cost",
@@ -56,14 +57,16 @@ const SERVICE_KEYS: &[&str] = &[
 #[derive(Clone, Default)]
 pub(super) struct Settings {
     pub(super) keys: Table,
-    /// In the settings of a Gateway: the route keys, such as `auth`, that the settings of its routes may not override.
+    /// In the settings of a Gateway: the route keys, such as `auth`, that the settings of its
+    /// routes may not override.
     locked: Vec<String>,
     definitions: BTreeMap<(String, String), Table>,
     files: ObjectFiles,
 }
 
 impl Settings {
-    /// Reads the settings ConfigMap `name`. `user` is the route, Ingress, Gateway or Service that names it.
+    /// Reads the settings ConfigMap `name`. `user` is the route, Ingress, Gateway or Service that
+    /// names it.
     pub(super) fn read(
         user: &ObjectKey,
         name: &str,
@@ -144,7 +147,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Replaces `secret:NAME/KEY` and `configmap:NAME/KEY` by the path of that key. Only providers can use a Secret.
+    /// Replaces `secret:NAME/KEY` and `configmap:NAME/KEY` by the path of that key. Only providers
+    /// can use a Secret.
     fn resolve_files(
         &mut self,
         value: &mut Value,
@@ -185,7 +189,8 @@ impl Settings {
         }
     }
 
-    /// Returns a route's `own` keys laid over these settings of its Gateway. Fails if the route would change a locked key.
+    /// Returns a route's `own` keys laid over these settings of its Gateway. Fails if the route
+    /// would change a locked key.
     pub(super) fn as_defaults_for(&self, own: &Table) -> Result<Table, SettingsError> {
         if let Some(key) = self.locked.iter().find(|key| own.has(key)) {
             return Err(SettingsError::Locked { key: key.clone() });
@@ -200,8 +205,9 @@ impl Settings {
         Ok(keys)
     }
 
-    /// Removes the authentication keys from these settings, for a route that serves ACME challenges, whose requests have no credentials.
-    /// The keys stay if the Gateway has locked `auth` against changes by routes.
+    /// Removes the authentication keys from these settings, for a route that serves ACME
+    /// challenges, whose requests have no credentials. The keys stay if the Gateway has locked
+    /// `auth` against changes by routes.
     pub(super) fn without_login(mut self) -> Self {
         if !self.locked.iter().any(|key| key == "auth") {
             self.keys.take(&["auth", "scopes", "roles", "claims"]);
@@ -209,7 +215,8 @@ impl Settings {
         self
     }
 
-    /// Merges the settings of two ConfigMaps of one rule. A key in both is an error, because the overridden value might protect the route.
+    /// Merges the settings of two ConfigMaps of one rule. A key in both is an error, because the
+    /// overridden value might protect the route.
     pub(super) fn beside(mut self, other: Self) -> Result<Self, SettingsError> {
         if let Some(entry) = other
             .keys
@@ -365,7 +372,8 @@ fn check_definition(
         .map_err(EntryError::Url)
 }
 
-/// Refuses an address that may be a Service of another namespace, or the node itself, unless the node allows it.
+/// Refuses an address that may be a Service of another namespace, or the node itself, unless the
+/// node allows it.
 pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result<(), UrlError> {
     let parsed = url
         .parse::<http::Uri>()
@@ -421,8 +429,8 @@ pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result
     }
 }
 
-/// Replaces references to the providers and limits that a settings ConfigMap defines with their unique internal names from `own`, and
-/// checks that references to other definitions are allowed.
+/// Replaces references to the providers and limits that a settings ConfigMap defines with their
+/// unique internal names from `own`, and checks that references to other definitions are allowed.
 fn resolve_names(
     value: &mut Value,
     kind: &str,

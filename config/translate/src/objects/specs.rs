@@ -1,5 +1,5 @@
-//! The fields of Kubernetes objects that shoal reads. An absent or null field gets its default value here, because the CRDs installed in an
-//! API server might not define defaults.
+//! The fields of Kubernetes objects that shoal reads. An absent or null field gets its default
+//! value here, because the CRDs installed in an API server might not define defaults.
 
 /// Defines structs that are deserialized from a Kubernetes object's JSON.
 macro_rules! specs {
@@ -24,7 +24,8 @@ use std::collections::BTreeMap;
 /// Labels or annotations.
 pub(crate) type Texts = BTreeMap<String, String>;
 
-/// The error that a Kubernetes object has a field of the wrong type. An API server that validates objects holds no such object.
+/// The error that a Kubernetes object has a field of the wrong type. An API server that validates
+/// objects holds no such object.
 #[derive(Debug, thiserror::Error)]
 #[error("{object} cannot be read: {source}")]
 pub(crate) struct Unreadable {
@@ -109,7 +110,8 @@ impl std::fmt::Display for Port {
 }
 
 impl Reference {
-    /// Returns the reference without a namespace, for uses that may not leave the namespace of the referring object.
+    /// Returns the reference without a namespace, for uses that may not leave the namespace of the
+    /// referring object.
     pub(super) fn local(&self) -> Self {
         Self {
             namespace: None,

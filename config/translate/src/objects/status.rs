@@ -23,7 +23,8 @@ pub(super) fn holds_unless(kind: &str, problem: Option<&Problem>) -> Value {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Difference {
     None,
-    /// The desired and the current Kubernetes status differ only in their messages, which change between releases.
+    /// The desired and the current Kubernetes status differ only in their messages, which change
+    /// between releases.
     Wording,
     Meaning,
 }
@@ -37,8 +38,9 @@ pub(super) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Merges the `wanted` status of a Kubernetes object into its `present` one. Returns the fields to write, and how they differ from the
-    /// present ones. Entries and conditions of other controllers keep their positions.
+    /// Merges the `wanted` status of a Kubernetes object into its `present` one. Returns the fields
+    /// to write, and how they differ from the present ones. Entries and conditions of other
+    /// controllers keep their positions.
     pub(super) fn merge(&self, wanted: &Value, present: &Value) -> (Value, Difference) {
         let merged = self.fields(wanted, present);
         let present: Value = members(wanted)
@@ -117,7 +119,8 @@ fn find<'v>(all: &'v [Value], key: &str, like: &Value) -> &'v Value {
         .unwrap_or(&Value::Null)
 }
 
-/// Returns `value` without the `ignored` keys and without empty values, which an API server may leave out.
+/// Returns `value` without the `ignored` keys and without empty values, which an API server may
+/// leave out.
 fn essence(value: &Value, ignored: &[&str]) -> Value {
     match value {
         Value::Array(all) => all.iter().map(|item| essence(item, ignored)).collect(),

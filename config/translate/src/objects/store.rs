@@ -1,5 +1,5 @@
-//! The node's store of Kubernetes objects. Each change gets a stamp (a counter value), by which a translation can tell whether the objects
-//! that it has read have changed.
+//! The node's store of Kubernetes objects. Each change gets a stamp (a counter value), by which a
+//! translation can tell whether the objects that it has read have changed.
 
 use super::{
     Object, ObjectData, ObjectKey, ObjectKind,
@@ -19,11 +19,13 @@ pub struct ObjectStore {
     collections: BTreeMap<(ObjectKind, Arc<str>), Collection>,
     /// The EndpointSlices of each Service.
     slices: HashMap<ObjectKey, Collection>,
-    /// The keys of the Kubernetes Services that shoal has created for Gateways, and a stamp of their last change.
+    /// The keys of the Kubernetes Services that shoal has created for Gateways, and a stamp of
+    /// their last change.
     gateway_services: (BTreeSet<ObjectKey>, u64),
     kind_stamps: HashMap<ObjectKind, u64>,
     data: HashMap<ObjectKey, Arc<ObjectData>>,
-    /// The collections that the API server refuses to list, by kind and namespace. They may have objects that are not here.
+    /// The collections that the API server refuses to list, by kind and namespace. They may have
+    /// objects that are not here.
     unknown: BTreeSet<(ObjectKind, Arc<str>)>,
     clock: u64,
 }
@@ -45,7 +47,8 @@ struct SavedObjects {
 const FORMAT: u32 = 1;
 
 impl ObjectStore {
-    /// Adds or replaces a Kubernetes object. If only its status has changed, its change stamp stays the same.
+    /// Adds or replaces a Kubernetes object. If only its status has changed, its change stamp stays
+    /// the same.
     pub fn put(&mut self, mut object: Object) {
         if let Some((known, _)) = self
             .objects
@@ -91,7 +94,8 @@ impl ObjectStore {
         }
     }
 
-    /// Replaces all Kubernetes objects of a kind with `listed`, in one namespace or, if that is empty, in all.
+    /// Replaces all Kubernetes objects of a kind with `listed`, in one namespace or, if that is
+    /// empty, in all.
     pub fn replace(&mut self, kind: ObjectKind, namespace: &str, listed: Vec<Object>) {
         self.clock += u64::from(self.unknown.remove(&(kind, namespace.into())));
         let present: HashSet<&ObjectKey> = listed.iter().map(Object::key).collect();
@@ -108,7 +112,8 @@ impl ObjectStore {
         }
     }
 
-    /// Records that the API server does not list this kind in this namespace. Objects that are already stored stay.
+    /// Records that the API server does not list this kind in this namespace. Objects that are
+    /// already stored stay.
     pub fn set_unknown(&mut self, kind: ObjectKind, namespace: &str) {
         self.clock += u64::from(self.unknown.insert((kind, namespace.into())));
     }
@@ -119,8 +124,8 @@ impl ObjectStore {
             .any(|(own_kind, own)| *own_kind == kind && (own.is_empty() || **own == *namespace))
     }
 
-    /// Returns false if the API server has refused to list GatewayClasses, Gateways or HTTPRoutes. Otherwise an object of these kinds that
-    /// is not in the store does not exist.
+    /// Returns false if the API server has refused to list GatewayClasses, Gateways or HTTPRoutes.
+    /// Otherwise an object of these kinds that is not in the store does not exist.
     pub(super) fn knows_gateway_api(&self) -> bool {
         !self
             .unknown
@@ -128,7 +133,8 @@ impl ObjectStore {
             .any(|(kind, _)| kind.is_core_of_gateway_api())
     }
 
-    /// Whether the store has the data of a Secret or ConfigMap, even if it is from an older version.
+    /// Whether the store has the data of a Secret or ConfigMap, even if it is from an older
+    /// version.
     pub fn has_data(&self, key: &ObjectKey) -> bool {
         self.data.contains_key(key)
     }
@@ -192,7 +198,8 @@ impl ObjectStore {
         self.data.insert(key.clone(), Arc::new(data));
     }
 
-    /// Returns the `resourceVersion` of a Secret or ConfigMap if the data of that version has yet to be fetched.
+    /// Returns the `resourceVersion` of a Secret or ConfigMap if the data of that version has yet
+    /// to be fetched.
     pub fn unfetched_version(&self, key: &ObjectKey) -> Option<&Arc<str>> {
         let version = &self.get(key)?.version;
         self.data
@@ -205,8 +212,8 @@ impl ObjectStore {
         self.data.retain(|key, _| is_named(key));
     }
 
-    /// Returns the store's change counter. It changes with every change to the Kubernetes objects that may affect their translation into
-    /// configuration.
+    /// Returns the store's change counter. It changes with every change to the Kubernetes objects
+    /// that may affect their translation into configuration.
     pub fn clock(&self) -> u64 {
         self.clock
     }
@@ -219,7 +226,8 @@ impl ObjectStore {
         self.data.get(key).map(|data| &**data)
     }
 
-    /// Returns the Kubernetes objects of a kind in a namespace, or in all namespaces if it is empty.
+    /// Returns the Kubernetes objects of a kind in a namespace, or in all namespaces if it is
+    /// empty.
     pub(super) fn all(
         &self,
         kind: ObjectKind,
@@ -271,13 +279,14 @@ impl ObjectStore {
             .filter_map(|key| Some(&self.get(key)?.body))
     }
 
-    /// Returns the store's change counter as of the last change to a Kubernetes object, or 0 if the object does not exist.
+    /// Returns the store's change counter as of the last change to a Kubernetes object, or 0 if the
+    /// object does not exist.
     pub(super) fn stamp(&self, key: &ObjectKey) -> u64 {
         self.objects.get(key).map_or(0, |(_, stamp)| *stamp)
     }
 
-    /// Returns the store's change counter as of the last change to a Kubernetes kind in a namespace (in any, if that is empty), or 0 if
-    /// there is no such collection.
+    /// Returns the store's change counter as of the last change to a Kubernetes kind in a namespace
+    /// (in any, if that is empty), or 0 if there is no such collection.
     pub(super) fn collection_stamp(&self, kind: ObjectKind, namespace: &Arc<str>) -> u64 {
         if namespace.is_empty() {
             return self.kind_stamps.get(&kind).copied().unwrap_or_default();
@@ -298,8 +307,8 @@ impl ObjectStore {
         self.gateway_services.1
     }
 
-    /// Returns a closure that serializes the store, which takes long and no longer needs the store. The copy includes the Secrets that
-    /// objects name.
+    /// Returns a closure that serializes the store, which takes long and no longer needs the store.
+    /// The copy includes the Secrets that objects name.
     pub fn copy(&self) -> impl FnOnce() -> Vec<u8> + Send + use<> {
         let is_kept = |object: &&Object| {
             !object.key().kind.has_data() || self.data.contains_key(object.key())
@@ -327,7 +336,8 @@ impl ObjectStore {
         }
     }
 
-    /// Restores a store from a saved copy. Returns `None` if the copy is damaged or from a later release.
+    /// Restores a store from a saved copy. Returns `None` if the copy is damaged or from a later
+    /// release.
     pub fn of_copy(copy: &[u8]) -> Option<Self> {
         let saved = serde_json::from_slice::<SavedObjects>(copy)
             .ok()

@@ -1,4 +1,5 @@
-//! A configuration table translated from a Kubernetes object. Each value records its origin, such as an annotation.
+//! A configuration table translated from a Kubernetes object. Each value records its origin, such
+//! as an annotation.
 
 use crate::convert::toml_text::{written, written_key};
 use serde_json::{Value, json};
@@ -19,9 +20,11 @@ pub(super) struct Entry {
 /// Where a configuration value comes from. This also decides what happens if the value is invalid.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Origin {
-    /// The value comes from a ConfigMap with shoal settings. Holds its location, such as `ConfigMap shop/orders, line 3`.
+    /// The value comes from a ConfigMap with shoal settings. Holds its location, such as
+    /// `ConfigMap shop/orders, line 3`.
     Settings(Arc<str>),
-    /// The value comes from an annotation that is essential: if it is invalid, its Ingress refuses all requests.
+    /// The value comes from an annotation that is essential: if it is invalid, its Ingress refuses
+    /// all requests.
     Required(Arc<str>),
     /// An annotation that restricts no caller. If it is invalid, its Ingress is served without it.
     Optional(Arc<str>),
@@ -44,7 +47,8 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The TOML tables of a route that are merged key by key when settings are overridden. Others are replaced as a whole.
+/// The TOML tables of a route that are merged key by key when settings are overridden. Others are
+/// replaced as a whole.
 const MERGED: [&str; 3] = ["request", "response", "deadlines"];
 
 impl Table {
@@ -62,7 +66,8 @@ impl Table {
         self
     }
 
-    /// Sets the key `name` in `table`. The name comes from a Kubernetes object, so it is not split at dots.
+    /// Sets the key `name` in `table`. The name comes from a Kubernetes object, so it is not split
+    /// at dots.
     pub(super) fn set_in(&mut self, table: &str, name: &str, value: impl Into<Value>) {
         self.put(Entry {
             path: table.split('.').chain([name]).map(String::from).collect(),
@@ -71,7 +76,8 @@ impl Table {
         });
     }
 
-    /// Writes a header edit into `table`, with a literal value in which braces are not placeholders.
+    /// Writes a header edit into `table`, with a literal value in which braces are not
+    /// placeholders.
     pub(super) fn set_header(&mut self, table: &str, name: &str, text: &str) {
         self.set_in(
             table,
@@ -84,8 +90,8 @@ impl Table {
         );
     }
 
-    /// Adds an entry, replacing one with the same key. `remove` and `require` lists are joined instead, because both lists may protect a
-    /// route.
+    /// Adds an entry, replacing one with the same key. `remove` and `require` lists are joined
+    /// instead, because both lists may protect a route.
     pub(super) fn put(&mut self, mut entry: Entry) {
         let grows =
             entry.path.last().is_some_and(|key| key == "remove") || entry.path == ["require"];
@@ -158,14 +164,16 @@ impl Table {
         }
     }
 
-    /// Records `origin`, such as an annotation, as the source of all configuration values in this table that have none yet.
+    /// Records `origin`, such as an annotation, as the source of all configuration values in this
+    /// table that have none yet.
     pub(super) fn mark_origin(&mut self, origin: &Origin) {
         for entry in &mut self.entries {
             entry.origin.get_or_insert_with(|| origin.clone());
         }
     }
 
-    /// Returns where the first value of this configuration table comes from, such as an annotation, if that is recorded for all its values.
+    /// Returns where the first value of this configuration table comes from, such as an annotation,
+    /// if that is recorded for all its values.
     pub(super) fn origin(&self) -> Option<&Origin> {
         self.entries
             .iter()

@@ -1,5 +1,5 @@
-//! Finds routes that take over requests from another Kubernetes namespace, and routes that can never match. They are reported because the
-//! author of one object cannot see the other objects.
+//! Finds routes that take over requests from another Kubernetes namespace, and routes that can
+//! never match. They are reported because the author of one object cannot see the other objects.
 
 use super::{
     ObjectKey,
@@ -8,7 +8,8 @@ use super::{
 use config::{GatewayConfig, HostPattern, PathSegment, Route, RouteMatcher, RouteRefusal};
 use std::{cell::RefCell, collections::BTreeMap};
 
-/// The most other routes that each route is checked against for overlapping matches, so that the cost is linear in the number of routes.
+/// The most other routes that each route is checked against for overlapping matches, so that the
+/// cost is linear in the number of routes.
 const COMPARED_MAX: usize = 32;
 const FOUND_MAX: usize = 1_000;
 
@@ -112,7 +113,8 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
         .collect()
 }
 
-/// Whether a route is checked for overlaps with others. A host's catch-all 404 route and redirects to https are not.
+/// Whether a route is checked for overlaps with others. A host's catch-all 404 route and redirects
+/// to https are not.
 fn is_compared(route: &Route) -> bool {
     route.matcher.http_only_hosts.is_none()
         && route
@@ -120,8 +122,8 @@ fn is_compared(route: &Route) -> bool {
             .is_none_or(|rules| rules.refusal != Some(RouteRefusal::NoRoute))
 }
 
-/// Returns a short example path for a route's match: its literal segments with `any` for each capture, or the literal start of its regular
-/// expression.
+/// Returns a short example path for a route's match: its literal segments with `any` for each
+/// capture, or the literal start of its regular expression.
 fn sample_path(matcher: &RouteMatcher) -> String {
     if let Some(regex) = &matcher.path_regex {
         let text = regex

@@ -1,4 +1,5 @@
-//! Enforces each Kubernetes namespace's maximum number of routes and, unless hosts are shared, confines it to the host names that it owns.
+//! Enforces each Kubernetes namespace's maximum number of routes and, unless hosts are shared,
+//! confines it to the host names that it owns.
 
 use super::{
     ObjectKey,
@@ -10,14 +11,16 @@ use super::{
 use config::{HostPattern, ObjectSettings, Route, ValueMatch};
 use std::{collections::HashMap, sync::Arc};
 
-/// A namespace may have one route with a regular expression per this many routes of its limit. Each takes some kilobytes.
+/// A namespace may have one route with a regular expression per this many routes of its limit. Each
+/// takes some kilobytes.
 const ROUTES_PER_EXPRESSION: usize = 10;
 
 /// Which routes of a Kubernetes object are served.
 #[derive(Clone)]
 pub(super) enum Selection {
     All,
-    /// All routes of the Kubernetes object are served, except those for hosts that other namespaces own.
+    /// All routes of the Kubernetes object are served, except those for hosts that other namespaces
+    /// own.
     Some(Box<Problem>),
     Refused(Box<Problem>),
 }
@@ -64,12 +67,13 @@ pub(super) struct Tenants<'a> {
     max: usize,
     owners: &'a HostOwners,
     served: HashMap<Arc<str>, Size>,
-    /// By namespace, the route counts of the Kubernetes objects that have their own access restrictions.
+    /// By namespace, the route counts of the Kubernetes objects that have their own access
+    /// restrictions.
     protecting: HashMap<Arc<str>, Size>,
 }
 
-/// Whether a Kubernetes object has access restrictions of its own on its routes. If it were dropped, a less specific route without
-/// restrictions could get its requests.
+/// Whether a Kubernetes object has access restrictions of its own on its routes. If it were
+/// dropped, a less specific route without restrictions could get its requests.
 fn protects(outcome: &Outcome) -> bool {
     outcome.has_own_guards
         && outcome
@@ -100,8 +104,8 @@ impl<'a> Tenants<'a> {
         }
     }
 
-    /// Decides which routes of a Kubernetes object are served. Also returns the hosts that the object does not own, each with its Gateway.
-    /// Objects must be passed in order of age.
+    /// Decides which routes of a Kubernetes object are served. Also returns the hosts that the
+    /// object does not own, each with its Gateway. Objects must be passed in order of age.
     pub(super) fn select(
         &mut self,
         object: &ObjectKey,
@@ -135,8 +139,8 @@ impl<'a> Tenants<'a> {
         }
     }
 
-    /// Counts a Kubernetes object's routes against its namespace's limit, or returns why they are too many. Objects that restrict access
-    /// are served up to twice the limit.
+    /// Counts a Kubernetes object's routes against its namespace's limit, or returns why they are
+    /// too many. Objects that restrict access are served up to twice the limit.
     fn count(&mut self, namespace: &Arc<str>, outcome: &Outcome) -> Option<String> {
         let max = self.max;
         if self

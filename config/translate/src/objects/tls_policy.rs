@@ -1,5 +1,5 @@
-//! Translates BackendTLSPolicies: determines which policy applies to a Service port, how the pods' certificates are verified, and the
-//! policy's status.
+//! Translates BackendTLSPolicies: determines which policy applies to a Service port, how the pods'
+//! certificates are verified, and the policy's status.
 
 use super::{
     GATEWAY_GROUP, ObjectKey, ObjectKind,
@@ -18,7 +18,8 @@ use config::{CertificateCheck, documents::ObjectFiles};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The most ancestors (Gateways) that the status of a BackendTLSPolicy lists, as the Gateway API specifies.
+/// The most ancestors (Gateways) that the status of a BackendTLSPolicy lists, as the Gateway API
+/// specifies.
 const ANCESTORS_MAX: usize = 16;
 
 /// A BackendTLSPolicy that targets the backend of a route, with the Gateway of that route.
@@ -30,8 +31,8 @@ pub(super) struct PolicyUse {
     pub(super) is_conflicted: bool,
 }
 
-/// Enables TLS to a backend in `variant` if a BackendTLSPolicy asks for it. Returns `Err` if that policy is invalid: the backend then gets
-/// no requests.
+/// Enables TLS to a backend in `variant` if a BackendTLSPolicy asks for it. Returns `Err` if that
+/// policy is invalid: the backend then gets no requests.
 pub(super) fn apply(
     (backend, gateway): (&Backend, &ObjectKey),
     variant: &mut ServiceVariant,
@@ -94,7 +95,8 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// Returns the path of the file with a BackendTLSPolicy's CA certificates, or `None` for the system's CAs.
+/// Returns the path of the file with a BackendTLSPolicy's CA certificates, or `None` for the
+/// system's CAs.
 fn authorities(
     policy: &ObjectKey,
     validation: &PodValidation,
@@ -123,8 +125,8 @@ fn authorities(
     Ok(Some(path.display().to_string()))
 }
 
-/// Builds the status of a BackendTLSPolicy. `gateways` are those whose routes use it, each with whether older policies for the same targets
-/// override it everywhere on that Gateway.
+/// Builds the status of a BackendTLSPolicy. `gateways` are those whose routes use it, each with
+/// whether older policies for the same targets override it everywhere on that Gateway.
 pub(super) fn status(
     policy: &Body,
     gateways: &BTreeMap<&ObjectKey, bool>,

@@ -1,4 +1,5 @@
-//! Caches the translation of each Kubernetes object, and translates again those whose inputs have changed.
+//! Caches the translation of each Kubernetes object, and translates again those whose inputs have
+//! changed.
 
 use super::{
     ObjectHost, ObjectKey, ObjectKind, ObjectStore,
@@ -31,14 +32,17 @@ use std::{
 pub(super) struct Outcome {
     pub(super) parts: Vec<BuiltPart>,
     pub(super) status: Option<Arc<str>>,
-    /// The listeners that the Gateway API route is attached to, each as its Gateway or ListenerSet and its index there.
+    /// The listeners that the Gateway API route is attached to, each as its Gateway or ListenerSet
+    /// and its index there.
     pub(super) attached: Vec<(ObjectKey, usize)>,
     pub(super) policies: Vec<PolicyUse>,
     pub(super) certificates: Vec<HostCertificate>,
     pub(super) files: ObjectFiles,
-    /// The claims of a Gateway API route to host names for its namespace, each with its Gateway. Empty if namespaces may share hosts.
+    /// The claims of a Gateway API route to host names for its namespace, each with its Gateway.
+    /// Empty if namespaces may share hosts.
     pub(super) claims: Vec<(ObjectKey, Claim)>,
-    /// Whether the Kubernetes object asks for access restrictions beyond those that all routes get by default.
+    /// Whether the Kubernetes object asks for access restrictions beyond those that all routes get
+    /// by default.
     pub(super) has_own_guards: bool,
 }
 
@@ -71,8 +75,9 @@ pub(super) struct Translated {
     pub(super) selection: Selection,
 }
 
-/// Translates Kubernetes objects into configuration. Its cached state does not affect the results, except for recently freed Gateway ports,
-/// which stay unused for a while, and for owners of host names that are not yet recorded in the ConfigMap.
+/// Translates Kubernetes objects into configuration. Its cached state does not affect the results,
+/// except for recently freed Gateway ports, which stay unused for a while, and for owners of host
+/// names that are not yet recorded in the ConfigMap.
 #[derive(Clone, Default)]
 pub struct Translator {
     pub(super) base: Option<(Arc<GatewayConfig>, bool)>,
@@ -87,7 +92,8 @@ pub struct Translator {
     /// Which Kubernetes namespace owns each host name at the Gateways.
     pub(super) owners: HostOwners,
     taken_hosts: TakenHosts,
-    /// The content of the ConfigMap that records which namespace owns each host, and that ConfigMap's change stamp.
+    /// The content of the ConfigMap that records which namespace owns each host, and that
+    /// ConfigMap's change stamp.
     record: (OwnerRecord, u64),
     /// The translated routes and Ingresses, oldest first.
     pub(super) objects: Vec<Translated>,
@@ -104,13 +110,14 @@ pub struct ObjectNote {
     pub message: String,
 }
 
-/// For each kind of Kubernetes route or Ingress: the number of objects, and how many of them have a route that refuses all requests or is
-/// missing.
+/// For each kind of Kubernetes route or Ingress: the number of objects, and how many of them have a
+/// route that refuses all requests or is missing.
 pub type ObjectCounts = BTreeMap<&'static str, (usize, usize)>;
 
 impl Translator {
-    /// Returns `base` with the configuration translated from all Kubernetes objects, or the previous configuration if nothing in it has
-    /// changed. `is_configured` is false while the node waits for the configuration documents of its cluster.
+    /// Returns `base` with the configuration translated from all Kubernetes objects, or the
+    /// previous configuration if nothing in it has changed. `is_configured` is false while the node
+    /// waits for the configuration documents of its cluster.
     pub fn translate(
         &mut self,
         store: &ObjectStore,
@@ -156,7 +163,8 @@ impl Translator {
             hosts: &self.hosts,
             is_report: self.is_report,
         };
-        // Routes are attached to listeners, and a team's listener is refused for the hosts of others' routes. That takes a second round.
+        // Routes are attached to listeners, and a team's listener is refused for the hosts of
+        // others' routes. That takes a second round.
         for _ in 0..2 {
             let are_current = self
                 .gateway_inputs
@@ -233,8 +241,9 @@ impl Translator {
         true
     }
 
-    /// Drops the cached translations, so that all Kubernetes objects are translated and checked again. To be called after the node has
-    /// failed to prepare a configuration that passed those checks.
+    /// Drops the cached translations, so that all Kubernetes objects are translated and checked
+    /// again. To be called after the node has failed to prepare a configuration that passed those
+    /// checks.
     pub fn forget(&mut self) {
         let Self {
             base,
@@ -272,8 +281,8 @@ impl Translator {
         seen.flatten().map(|(dependency, _)| dependency)
     }
 
-    /// Returns the Secrets and ConfigMaps that Kubernetes objects name and whose current version the store lacks. Drops the stored data
-    /// that no object names.
+    /// Returns the Secrets and ConfigMaps that Kubernetes objects name and whose current version
+    /// the store lacks. Drops the stored data that no object names.
     pub fn unfetched(&self, store: &mut ObjectStore) -> Vec<ObjectKey> {
         let of_data = self.dependencies().filter_map(|it| {
             if let Dependency::Object(key) = it {
@@ -311,7 +320,8 @@ impl Translator {
         counts
     }
 
-    /// Returns the first fault of each Kubernetes object with a route or listener that refuses all requests or is missing.
+    /// Returns the first fault of each Kubernetes object with a route or listener that refuses all
+    /// requests or is missing.
     pub fn faults(&self) -> Vec<ObjectNote> {
         let mut seen = BTreeSet::new();
         self.own_problems()
@@ -333,8 +343,8 @@ impl Translator {
             .collect()
     }
 
-    /// Returns the problems found in each Kubernetes object, except those about overlapping routes, where one route matches requests meant
-    /// for another.
+    /// Returns the problems found in each Kubernetes object, except those about overlapping routes,
+    /// where one route matches requests meant for another.
     fn own_problems(&self) -> Vec<(ObjectKey, Problem)> {
         let of_objects = self.objects.iter().flat_map(|it| {
             it.all_notes()

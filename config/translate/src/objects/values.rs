@@ -1,5 +1,6 @@
-//! Passes the tables translated from a Kubernetes object to the validator of configuration files. A value's TOML span is not a position in
-//! a file, but an index into a list of origins, such as annotations.
+//! Passes the tables translated from a Kubernetes object to the validator of configuration files. A
+//! value's TOML span is not a position in a file, but an index into a list of origins, such as
+//! annotations.
 
 use super::table::{Entry, Origin, Table};
 use serde_json::Value;
@@ -13,7 +14,8 @@ use toml::{
 pub(super) type PlacedTable<'t> = (&'t str, Option<&'t str>, &'t Table);
 
 pub(super) struct Values<'t> {
-    /// All numbers of the tables as strings. The TOML library builds a number only from a string that outlives it.
+    /// All numbers of the tables as strings. The TOML library builds a number only from a string
+    /// that outlives it.
     numbers: &'t BTreeSet<String>,
     pub(super) origins: Vec<Option<Origin>>,
 }

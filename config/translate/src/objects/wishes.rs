@@ -1,5 +1,5 @@
-//! The desired state in the Kubernetes API server: the statuses of objects, the Services of Gateways, the ConfigMap of host name owners,
-//! and Events.
+//! The desired state in the Kubernetes API server: the statuses of objects, the Services of
+//! Gateways, the ConfigMap of host name owners, and Events.
 
 use super::{
     ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator,
@@ -31,7 +31,8 @@ impl Translator {
         else {
             return Vec::new();
         };
-        // An API server that has just started may not serve a kind yet. Nothing is deleted or emptied for that.
+        // An API server that has just started may not serve a kind yet. Nothing is deleted or
+        // emptied for that.
         let knows_gateway_api = store.knows_gateway_api();
         let mut wishes = if knows_gateway_api {
             self.gateways.wishes.clone()
@@ -138,8 +139,8 @@ impl Translator {
     }
 }
 
-/// Returns the status for Ingresses, with the published Service's addresses. `None` while it has none, because an empty status would remove
-/// the hosts from DNS.
+/// Returns the status for Ingresses, with the published Service's addresses. `None` while it has
+/// none, because an empty status would remove the hosts from DNS.
 fn ingress_status(settings: &ObjectSettings, store: &ObjectStore) -> Option<Arc<str>> {
     let published = settings.ingress.as_ref()?.published.as_ref()?;
     let service = store
@@ -161,7 +162,8 @@ fn ingress_status(settings: &ObjectSettings, store: &ObjectStore) -> Option<Arc<
     })
 }
 
-/// Builds the Kubernetes Event for a problem. Its name derives from its content, so it exists once however many pods write it.
+/// Builds the Kubernetes Event for a problem. Its name derives from its content, so it exists once
+/// however many pods write it.
 fn event(about: &Body, Problem { reason, message }: &Problem) -> (ObjectKey, Arc<str>) {
     let ObjectKey {
         kind,

@@ -1,8 +1,9 @@
 //! Decides what a node writes to the Kubernetes API server, and when. There is no leader election.
 //!
-//! Each node compares the desired state with the observed state. The nodes are ranked for each object: the first writes at once, and each
-//! further node waits five seconds longer and writes if the object is still wrong. Every write names the `resourceVersion` that it
-//! replaces. `node/src/objects/writer.rs` sends the writes.
+//! Each node compares the desired state with the observed state. The nodes are ranked for each
+//! object: the first writes at once, and each further node waits five seconds longer and writes if
+//! the object is still wrong. Every write names the `resourceVersion` that it replaces.
+//! `node/src/objects/writer.rs` sends the writes.
 
 use super::{
     Object, ObjectKey, ObjectKind, ObjectStore,
@@ -41,7 +42,8 @@ pub struct Write {
 }
 
 impl Write {
-    /// Returns the `resourceVersion` of the Kubernetes object that this write replaces. It is an empty string if the object does not exist.
+    /// Returns the `resourceVersion` of the Kubernetes object that this write replaces. It is an
+    /// empty string if the object does not exist.
     fn replaces(&self) -> Option<&str> {
         self.body["metadata"]["resourceVersion"]
             .as_str()
@@ -53,8 +55,8 @@ impl Write {
 pub enum WriteResult {
     /// The write succeeded. Holds the object's new `resourceVersion`.
     Done(Arc<str>),
-    /// The write was refused because the Kubernetes object was changed, deleted or created in the meantime. The watch on the API server
-    /// will deliver that change.
+    /// The write was refused because the Kubernetes object was changed, deleted or created in the
+    /// meantime. The watch on the API server will deliver that change.
     Outdated,
     Failed,
 }
@@ -68,13 +70,16 @@ pub struct WritePlan {
 
 struct Progress {
     wish: Arc<str>,
-    /// The `resourceVersion` that the Kubernetes object had when it was last compared with its desired state.
+    /// The `resourceVersion` that the Kubernetes object had when it was last compared with its
+    /// desired state.
     compared: Option<Arc<str>>,
-    /// The Kubernetes `resourceVersion` that this node's write produced. It counts as correct, even if an older CRD dropped fields from it.
+    /// The Kubernetes `resourceVersion` that this node's write produced. It counts as correct, even
+    /// if an older CRD dropped fields from it.
     written: Option<Arc<str>>,
     /// Since when and how the object differs from its desired state. `None` while it does not.
     wrong: Option<(Instant, Difference)>,
-    /// The number of writes of this desired state. Writes back off, so that nodes which disagree do not flood the API server.
+    /// The number of writes of this desired state. Writes back off, so that nodes which disagree do
+    /// not flood the API server.
     attempts: u32,
     written_at: Option<Instant>,
 }
@@ -118,8 +123,9 @@ impl WritePlan {
         }
     }
 
-    /// Returns up to `max` writes to the Kubernetes API that are due, and when the next one is. `rank` gives this node's position among the
-    /// writers of an object, from 0, or `None` while a write of that object is in flight.
+    /// Returns up to `max` writes to the Kubernetes API that are due, and when the next one is.
+    /// `rank` gives this node's position among the writers of an object, from 0, or `None` while a
+    /// write of that object is in flight.
     pub fn due(
         &mut self,
         (store, controller): (&ObjectStore, &str),
@@ -219,7 +225,8 @@ impl WritePlan {
     }
 }
 
-/// Compares a Kubernetes object with its desired state `text`, and returns the write that corrects it. `None` if none is needed.
+/// Compares a Kubernetes object with its desired state `text`, and returns the write that corrects
+/// it. `None` if none is needed.
 fn compare(
     key: &ObjectKey,
     text: &Arc<str>,

@@ -1,5 +1,5 @@
-//! Tests of limits for Envoy's rate limit descriptors: which configurations are refused, which limit applies to a descriptor, and how the
-//! YAML of envoyproxy/ratelimit is converted.
+//! Tests of limits for Envoy's rate limit descriptors: which configurations are refused, which
+//! limit applies to a descriptor, and how the YAML of envoyproxy/ratelimit is converted.
 
 use crate::{Files, gateway};
 use config::{DescriptorTable, GatewayConfig};

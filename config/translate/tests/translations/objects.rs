@@ -1,4 +1,5 @@
-//! Tests of translating Kubernetes objects into configuration. [`Site`] simulates the API server, and the submodules contain the tests.
+//! Tests of translating Kubernetes objects into configuration. [`Site`] simulates the API server,
+//! and the submodules contain the tests.
 
 mod drawn;
 mod ingresses;
@@ -52,7 +53,8 @@ impl ObjectHost for Host {
         Ok(())
     }
 
-    /// Returns the host names of a test certificate, which is just a list of names separated by whitespace.
+    /// Returns the host names of a test certificate, which is just a list of names separated by
+    /// whitespace.
     fn certificate_names(&self, certificate: &[u8], _: &[u8]) -> Vec<String> {
         String::from_utf8_lossy(certificate)
             .split_whitespace()
@@ -91,7 +93,8 @@ impl Site {
         Self::with("")
     }
 
-    /// Creates the test setup, with the TOML in `own` appended to the `[kubernetes]` table at the end of the node's configuration.
+    /// Creates the test setup, with the TOML in `own` appended to the `[kubernetes]` table at the
+    /// end of the node's configuration.
     #[expect(clippy::disallowed_methods, reason = "any moment will do")]
     fn with(own: &str) -> Self {
         let (top, tables) = own.split_at(own.find("\n[").unwrap_or(own.len()));
@@ -142,7 +145,8 @@ impl Site {
         }
     }
 
-    /// Creates or replaces a Kubernetes object. Each call advances the creation time for new objects by one second.
+    /// Creates or replaces a Kubernetes object. Each call advances the creation time for new
+    /// objects by one second.
     fn put(&mut self, mut object: Value) {
         let kind =
             ObjectKind::named(object["kind"].as_str().expect("a kind")).expect("a known kind");
@@ -214,7 +218,8 @@ impl Site {
         }));
     }
 
-    /// Translates the objects, creates the Gateways' Services and the ConfigMap of host owners, and returns the resulting configuration.
+    /// Translates the objects, creates the Gateways' Services and the ConfigMap of host owners, and
+    /// returns the resulting configuration.
     fn served(&mut self) -> Arc<GatewayConfig> {
         self.translator
             .translate(&self.store, (&self.base, true), &self.host, self.now);
@@ -238,8 +243,9 @@ impl Site {
             .translate(&self.store, (&self.base, true), &self.host, self.now)
     }
 
-    /// Returns the route that matches a GET request for `target`, written `host/path`. The request goes to the Gateway or, with the prefix
-    /// `http://` or `https://`, to the listener for Ingresses.
+    /// Returns the route that matches a GET request for `target`, written `host/path`. The request
+    /// goes to the Gateway or, with the prefix `http://` or `https://`, to the listener for
+    /// Ingresses.
     fn route(&mut self, target: &str) -> Option<Arc<Route>> {
         let served = self.served();
         let (scheme, rest) = target.split_once("://").unwrap_or(("", target));
@@ -262,7 +268,8 @@ impl Site {
         served.routes.find(&request, &mut ()).cloned()
     }
 
-    /// Returns the Service that gets a request for `target`, as `namespace/name`, or else a status code, `redirect` or `respond`.
+    /// Returns the Service that gets a request for `target`, as `namespace/name`, or else a status
+    /// code, `redirect` or `respond`.
     fn answer(&mut self, target: &str) -> String {
         let Some(route) = self.route(target) else {
             return "404".into();

@@ -1,4 +1,5 @@
-//! The admin API's request and response types for importing API keys that another gateway has issued.
+//! The admin API's request and response types for importing API keys that another gateway has
+//! issued.
 
 use super::{RecordHolders, present};
 use schemars::JsonSchema;
@@ -13,18 +14,21 @@ pub const IMPORTED_AT_ONCE: usize = 500;
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KeyImport {
-    /// A name for the system that the API keys are imported from. An import changes only keys of the same source.
+    /// A name for the system that the API keys are imported from. An import changes only keys of
+    /// the same source.
     pub source: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = IMPORTED_AT_ONCE))]
     pub keys: Vec<KeyToImport>,
-    /// Ids of API keys to disable, because the system that they were imported from no longer has them.
+    /// Ids of API keys to disable, because the system that they were imported from no longer has
+    /// them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = IMPORTED_AT_ONCE))]
     pub missing: Vec<String>,
 }
 
-/// An API key as the exporting system has it. Settings that are left out stay as they are; `null` removes them.
+/// An API key as the exporting system has it. Settings that are left out stay as they are; `null`
+/// removes them.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KeyToImport {
@@ -34,7 +38,8 @@ pub struct KeyToImport {
     /// The client's id in other systems.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_ref: Option<String>,
-    /// The client's name in the system that the key is imported from, if it differs. Used only if the import creates the client.
+    /// The client's name in the system that the key is imported from, if it differs. Used only if
+    /// the import creates the client.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_note: Option<String>,
     #[serde(
@@ -56,14 +61,16 @@ pub struct KeyToImport {
         skip_serializing_if = "Option::is_none"
     )]
     pub expires: Option<Option<u64>>,
-    /// The networks that the imported API key may be used from. An empty list removes only network restrictions that an import has set.
+    /// The networks that the imported API key may be used from. An empty list removes only network
+    /// restrictions that an import has set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub networks: Option<Vec<String>>,
     /// Whether the API key is unusable in the system that it is imported from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
-    /// The restriction in the exporting system because of which the API key is imported as `disabled`. If an operator enables the key,
-    /// later imports with the same restriction leave it enabled.
+    /// The restriction in the exporting system because of which the API key is imported as
+    /// `disabled`. If an operator enables the key, later imports with the same restriction leave it
+    /// enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restriction: Option<String>,
 }
@@ -74,7 +81,8 @@ pub struct KeyToImport {
 pub struct KeyImportReport {
     pub keys: Vec<ImportedKeyReport>,
     pub missing: Vec<ImportedKeyReport>,
-    /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and if something was written.
+    /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and
+    /// if something was written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by: Option<RecordHolders>,
 }
@@ -120,7 +128,8 @@ pub enum KeyOutcome {
     Changed,
     /// The API key is enabled again: an earlier import disabled it, and the reason is gone.
     Enabled,
-    /// The imported API key gets a new id, because the pepper (the secret mixed into key hashes) was replaced.
+    /// The imported API key gets a new id, because the pepper (the secret mixed into key hashes)
+    /// was replaced.
     Renewed,
     /// The API key is disabled, because the system that it was imported from no longer has it.
     Disabled,
@@ -138,14 +147,15 @@ pub enum KeyOutcome {
     Unknown,
 }
 
-/// The state of an API key's client before the import. `shoal keys import` uses it so that two names in the exporting system do not become
-/// one client.
+/// The state of an API key's client before the import. `shoal keys import` uses it so that two
+/// names in the exporting system do not become one client.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "KeyImportClient")]
 pub struct FoundClient {
     pub state: ClientState,
-    /// Only for an existing client: the name in the exporting system for which an API key import created it, or else the client's note.
+    /// Only for an existing client: the name in the exporting system for which an API key import
+    /// created it, or else the client's note.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_name: Option<Arc<str>>,
 }

@@ -1,4 +1,5 @@
-//! The admin API's request and response types for API keys. Client secrets and operator tokens are API keys too.
+//! The admin API's request and response types for API keys. Client secrets and operator tokens are
+//! API keys too.
 
 use super::{LastRecordChange, RecordChangeNotes, present};
 use schemars::JsonSchema;
@@ -10,7 +11,8 @@ use std::sync::Arc;
 #[serde(default)]
 pub struct ApiKeyReport {
     pub id: String,
-    /// The kind of credential: `key` (an API key), `secret` (a client secret) or `token` (an operator's token).
+    /// The kind of credential: `key` (an API key), `secret` (a client secret) or `token` (an
+    /// operator's token).
     pub r#type: String,
     /// The client that owns the key, or for a token the operator.
     pub client: Arc<str>,
@@ -58,7 +60,8 @@ pub struct ChangedApiKey {
 pub struct CreatedApiKey {
     #[serde(flatten)]
     pub api_key: ApiKeyReport,
-    /// The whole key, which is shown only once: null if the request repeats one with the same `Idempotency-Key`.
+    /// The whole key, which is shown only once: null if the request repeats one with the same
+    /// `Idempotency-Key`.
     pub key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ReplacedApiKey>,

@@ -1,4 +1,5 @@
-//! The admin API's request and response types for users. Types that contain a password do not implement `Debug`.
+//! The admin API's request and response types for users. Types that contain a password do not
+//! implement `Debug`.
 
 use super::{LastRecordChange, RecordChangeNotes, present};
 use crate::auth::admin_role_schema;
@@ -78,7 +79,8 @@ pub struct UserChange {
 }
 
 impl NewUser {
-    /// Returns the new user's scopes, roles and `disabled` flag, as a change to be applied to a user that has none.
+    /// Returns the new user's scopes, roles and `disabled` flag, as a change to be applied to a
+    /// user that has none.
     pub fn rights(&self) -> UserChange {
         UserChange {
             password: None,

@@ -1,4 +1,5 @@
-//! The admin API's types that describe a configuration change: what it would do, and the result of applying it.
+//! The admin API's types that describe a configuration change: what it would do, and the result of
+//! applying it.
 
 use super::{DocumentConflict, DraftImpact, MemberDocuments};
 use crate::{DraftProblem, SilentMember};
@@ -8,25 +9,29 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
-/// What a configuration change does or would do. The fields that are about one document are about the named one, or else the first that
-/// changes. Some fields belong only to a dry run, and some only to a change that is stored.
+/// What a configuration change does or would do. The fields that are about one document are about
+/// the named one, or else the first that changes. Some fields belong only to a dry run, and some
+/// only to a change that is stored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "DocumentChange")]
 pub struct ChangeReport {
     pub document: Arc<str>,
-    /// Whether the configuration change was stored in the cluster. False for a dry run, and if there was nothing to change.
+    /// Whether the configuration change was stored in the cluster. False for a dry run, and if
+    /// there was nothing to change.
     pub stored: bool,
     /// Whether all configuration documents already had the submitted contents.
     pub same: bool,
     /// Whether the configuration document existed before the change.
     pub exists: bool,
     pub created: bool,
-    /// The configuration document's new revision if the change is stored, and otherwise the same as `previous`.
+    /// The configuration document's new revision if the change is stored, and otherwise the same as
+    /// `previous`.
     pub revision: Option<String>,
     /// The revision of the configuration document that was served before the change.
     pub previous: Option<String>,
-    /// The configuration revisions whose conflicts with concurrent changes are resolved by this change.
+    /// The configuration revisions whose conflicts with concurrent changes are resolved by this
+    /// change.
     pub settles: Vec<String>,
     /// A one-line summary of `diff`.
     pub summary: String,
@@ -39,14 +44,17 @@ pub struct ChangeReport {
     /// A sentence for each queue whose messages the configuration change leaves behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub left_behind: Option<Vec<String>>,
-    /// The members that do not serve the stored configuration, against which the proposed one is compared.
+    /// The members that do not serve the stored configuration, against which the proposed one is
+    /// compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<MemberDocuments>>,
-    /// How the configuration change would affect recent requests. Null for a change that is stored without a canary trial.
+    /// How the configuration change would affect recent requests. Null for a change that is stored
+    /// without a canary trial.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impact: Option<Option<DraftImpact>>,
 
-    /// In a dry run: whether the proposed configuration is compared with the node's local configuration files.
+    /// In a dry run: whether the proposed configuration is compared with the node's local
+    /// configuration files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub against_files: Option<bool>,
     /// In a dry run: the stages that a canary trial of the configuration change would have.
@@ -62,13 +70,15 @@ pub struct ChangeReport {
     /// For a stored configuration change: the cluster members that serve it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub served_by: Option<Vec<Arc<str>>>,
-    /// For a stored configuration change: the cluster members that serve their local configuration files instead.
+    /// For a stored configuration change: the cluster members that serve their local configuration
+    /// files instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serving_files: Option<Vec<Arc<str>>>,
     /// For a stored configuration change: the other cluster members that do not serve it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<SilentMember>>,
-    /// For a stored configuration change: null, unless a change that was made at the same time keeps it from being served.
+    /// For a stored configuration change: null, unless a change that was made at the same time
+    /// keeps it from being served.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflict: Option<Option<DocumentConflict>>,
 }
@@ -82,7 +92,8 @@ impl ChangeReport {
         self.conflict.as_ref()?.as_ref()
     }
 
-    /// Returns the configuration document's revision before the change, unless that revision removed the document.
+    /// Returns the configuration document's revision before the change, unless that revision
+    /// removed the document.
     pub fn served_revision(&self) -> Option<&str> {
         if self.exists {
             self.previous.as_deref()
@@ -92,7 +103,8 @@ impl ChangeReport {
     }
 }
 
-/// The outcome for one configuration document in a change of several. The fields mean what they do for a change of one document.
+/// The outcome for one configuration document in a change of several. The fields mean what they do
+/// for a change of one document.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DocumentOutcome {
@@ -103,7 +115,8 @@ pub struct DocumentOutcome {
     pub created: bool,
     pub revision: Option<String>,
     pub previous: Option<String>,
-    /// A one-line summary of `diff`. Absent, as `diff` is, if no route, service or other definition in the configuration document changes.
+    /// A one-line summary of `diff`. Absent, as `diff` is, if no route, service or other definition
+    /// in the configuration document changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -120,24 +133,29 @@ impl DocumentOutcome {
     }
 }
 
-/// A stage that a configuration change has passed in its canary trial, in which some nodes serve it before the others.
+/// A stage that a configuration change has passed in its canary trial, in which some nodes serve it
+/// before the others.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TrialStageReport {
     /// The stage of the configuration's canary trial, as written in `trial` of `[config]`.
     pub stage: String,
-    /// The cluster members that served the proposed configuration in this stage of its canary trial.
+    /// The cluster members that served the proposed configuration in this stage of its canary
+    /// trial.
     pub members: Vec<Arc<str>>,
-    /// The number of requests that the proposed configuration answered in this stage of its canary trial.
+    /// The number of requests that the proposed configuration answered in this stage of its canary
+    /// trial.
     pub requests: u64,
     /// The number of requests in the configuration's canary trial that the cache answered alone.
     pub hits: u64,
-    /// The number of requests in the configuration's canary trial that were refused: with a status from 400 to 498, other than 404.
+    /// The number of requests in the configuration's canary trial that were refused: with a status
+    /// from 400 to 498, other than 404.
     pub refusals: u64,
-    /// The number of requests in the configuration's canary trial that went to changed routes, without cache hits. Null if these are not
-    /// known.
+    /// The number of requests in the configuration's canary trial that went to changed routes,
+    /// without cache hits. Null if these are not known.
     pub changed_requests: Option<u64>,
-    /// Whether this stage of the canary trial had enough requests to judge the proposed configuration.
+    /// Whether this stage of the canary trial had enough requests to judge the proposed
+    /// configuration.
     pub judged: bool,
 }
 
@@ -181,7 +199,8 @@ pub struct KubernetesNote {
     pub message: String,
 }
 
-/// The difference between two configurations. A boolean says whether the settings of that name differ.
+/// The difference between two configurations. A boolean says whether the settings of that name
+/// differ.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConfigChanges {
@@ -213,9 +232,11 @@ pub struct ConfigChanges {
     pub kubernetes: bool,
     /// Whether the settings for the access tokens that the cluster issues have changed.
     pub tokens: bool,
-    /// Routes that asked for credentials, allowed only some networks or had conditions, and now let every caller pass.
+    /// Routes that asked for credentials, allowed only some networks or had conditions, and now let
+    /// every caller pass.
     pub opened: Vec<Arc<str>>,
-    /// Routes whose access restrictions become weaker but do not vanish, each with the keys concerned. Only for a proposed configuration.
+    /// Routes whose access restrictions become weaker but do not vanish, each with the keys
+    /// concerned. Only for a proposed configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub weakened: Vec<Arc<str>>,
     /// Changed settings that take effect only at the next start, as written in the file.
@@ -224,7 +245,8 @@ pub struct ConfigChanges {
     pub kept: Option<String>,
 }
 
-/// The names of the added, removed and changed definitions of one kind, such as routes, in the order of the configuration files.
+/// The names of the added, removed and changed definitions of one kind, such as routes, in the
+/// order of the configuration files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ChangedNames {

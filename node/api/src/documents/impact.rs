@@ -1,5 +1,5 @@
-//! The admin API's types for impact reports, which predict how a proposed configuration would treat recent requests. `impact_report` builds
-//! and merges these reports.
+//! The admin API's types for impact reports, which predict how a proposed configuration would treat
+//! recent requests. `impact_report` builds and merges these reports.
 
 use crate::SilentMember;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -13,10 +13,12 @@ pub struct DraftImpact {
     /// The report as `shoal diff --impact` prints it.
     pub text: String,
     pub report: ImpactReport,
-    /// The cluster members whose recent requests are missing from the impact report. Absent if only this node is asked.
+    /// The cluster members whose recent requests are missing from the impact report. Absent if only
+    /// this node is asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<SilentMember>>,
-    /// False if the operator may not see the impact of the proposed configuration on recent requests, and otherwise absent.
+    /// False if the operator may not see the impact of the proposed configuration on recent
+    /// requests, and otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub judged: Option<bool>,
 }
@@ -30,10 +32,12 @@ pub struct ImpactReport {
     pub nodes_without_sample: u64,
     pub requests: RequestCount,
     pub findings: Vec<Finding>,
-    /// The configuration changes whose effect a replay of requests cannot show, such as "endpoints of service `shop`".
+    /// The configuration changes whose effect a replay of requests cannot show, such as "endpoints
+    /// of service `shop`".
     pub unjudged: BTreeSet<String>,
     pub all: StatusForecast,
-    /// The expected statuses by the route's id in the draft configuration; "" for requests without a route.
+    /// The expected statuses by the route's id in the draft configuration; "" for requests without
+    /// a route.
     pub routes: BTreeMap<String, StatusForecast>,
 }
 
@@ -51,15 +55,16 @@ pub struct RequestCount {
 #[serde(default)]
 #[schemars(rename = "ImpactFinding")]
 pub struct Finding {
-    /// `loses_route`, `refused`, `admitted`, `finds_route`, `other_service`, `other_answer`, `other_path`, `other_query`, `other_refusal`,
-    /// `other_route`, `not_judged`, or `other` for a kind of a later release.
+    /// `loses_route`, `refused`, `admitted`, `finds_route`, `other_service`, `other_answer`,
+    /// `other_path`, `other_query`, `other_refusal`, `other_route`, `not_judged`, or `other` for a
+    /// kind of a later release.
     #[schemars(with = "String")]
     pub kind: FindingKind,
     pub detail: String,
     pub requests: RequestCount,
     pub clients: BTreeSet<String>,
-    /// Whether the configuration change affects callers other than `clients`: more clients, or callers that no authentication provider
-    /// knows.
+    /// Whether the configuration change affects callers other than `clients`: more clients, or
+    /// callers that no authentication provider knows.
     pub has_other_callers: bool,
     pub examples: Vec<ExampleRequest>,
     /// What the affected callers do that fails schema validation, such as "sends no `shop`".
@@ -69,7 +74,8 @@ pub struct Finding {
     pub by_client: BTreeMap<String, RequestCount>,
 }
 
-/// The ways in which a proposed configuration changes the handling of a request, in the order in which they are shown.
+/// The ways in which a proposed configuration changes the handling of a request, in the order in
+/// which they are shown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FindingKind {
@@ -112,21 +118,24 @@ pub struct ExampleRequest {
 #[schemars(rename = "ImpactNewStatuses")]
 pub struct NewStatuses {
     pub listed: BTreeSet<u16>,
-    /// Whether the response under the proposed configuration cannot be predicted, so that any HTTP status is possible.
+    /// Whether the response under the proposed configuration cannot be predicted, so that any HTTP
+    /// status is possible.
     pub is_any: bool,
-    /// The statuses of `listed` that the proposed configuration is known to give. The others depend on what cannot be predicted.
+    /// The statuses of `listed` that the proposed configuration is known to give. The others depend
+    /// on what cannot be predicted.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub foretold: BTreeSet<u16>,
 }
 
-/// The new statuses that a draft configuration is expected to give on one route. All numbers are estimates of real requests.
+/// The new statuses that a draft configuration is expected to give on one route. All numbers are
+/// estimates of real requests.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "ImpactStatusForecast")]
 pub struct StatusForecast {
     pub requests: u64,
-    /// Pairs of the HTTP statuses that a proposed configuration may newly give and the number of requests that may get them. A request
-    /// counts in at most one entry.
+    /// Pairs of the HTTP statuses that a proposed configuration may newly give and the number of
+    /// requests that may get them. A request counts in at most one entry.
     #[schemars(schema_with = "pairs_schema")]
     pub new_statuses: Vec<(NewStatuses, u64)>,
 }

@@ -1,12 +1,13 @@
-//! Formats the report on a configuration change's impact for the terminal. Numbers that are estimated from a sample of the requests are
-//! rounded, and marked with "about".
+//! Formats the report on a configuration change's impact for the terminal. Numbers that are
+//! estimated from a sample of the requests are rounded, and marked with "about".
 
 use super::{
     ExampleRequest, Finding, FindingKind, ImpactReport, RequestCount, UNJUDGED_MAX, clipped,
 };
 
 impl ImpactReport {
-    /// Formats the impact report for the terminal. Each line ends with a line feed, and has no other control character.
+    /// Formats the impact report for the terminal. Each line ends with a line feed, and has no
+    /// other control character.
     pub fn text(&self) -> String {
         let mut lines = Vec::new();
         if self.requests.sampled == 0 {
@@ -142,7 +143,8 @@ fn callers(finding: &Finding) -> String {
     }
 }
 
-/// Returns a line for each client of a finding, such as "acme sends no `shop` in 31 requests". The client with the most requests is first.
+/// Returns a line for each client of a finding, such as "acme sends no `shop` in 31 requests". The
+/// client with the most requests is first.
 fn client_lines(finding: &Finding) -> impl Iterator<Item = String> {
     let mut clients = if finding.habit.is_empty() {
         Vec::new()

@@ -1,4 +1,5 @@
-//! Finds where two responses to the same mirrored request differ. Nothing that it returns contains a value from either.
+//! Finds where two responses to the same mirrored request differ. Nothing that it returns contains
+//! a value from either.
 
 pub(crate) mod names;
 pub(crate) mod tally;
@@ -14,10 +15,12 @@ use config::{BodyFormat, JsonEdits, JsonPath, JsonStep};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The largest body that is copied or compared for traffic mirroring, in bytes, also after decompression.
+/// The largest body that is copied or compared for traffic mirroring, in bytes, also after
+/// decompression.
 pub(crate) const BODY_MAX: usize = 1 << 20;
 
-/// The most JSON values in a response that is compared with its mirror's field by field. A body with more is compared byte for byte.
+/// The most JSON values in a response that is compared with its mirror's field by field. A body
+/// with more is compared byte for byte.
 const VALUES_MAX: usize = 100_000;
 
 /// The most differences that are recorded between a response and its mirror's.
@@ -52,7 +55,8 @@ enum Content {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Difference {
-    /// The JSON path of the field in which a response and its mirror's differ. Empty if the difference concerns the response as a whole.
+    /// The JSON path of the field in which a response and its mirror's differ. Empty if the
+    /// difference concerns the response as a whole.
     pub(crate) path: Vec<JsonStep>,
     pub(crate) kind: DifferenceKind,
 }
@@ -99,7 +103,8 @@ impl Answer {
             .is_none_or(|body| body.len() <= 8 << 10 && !self.head.is_packed())
     }
 
-    /// Prepares the response for comparison: decompresses its body, parses it if it is JSON, and removes the fields of `ignored`.
+    /// Prepares the response for comparison: decompresses its body, parses it if it is JSON, and
+    /// removes the fields of `ignored`.
     pub(crate) fn read(&self, ignored: &[JsonPath]) -> ReadAnswer {
         let body = self
             .body
@@ -155,7 +160,8 @@ impl ReadAnswer {
         }
     }
 
-    /// Returns the differences between two responses, or `None` if they cannot be compared. Names for which `is_shown` is false become `*`.
+    /// Returns the differences between two responses, or `None` if they cannot be compared. Names
+    /// for which `is_shown` is false become `*`.
     pub(crate) fn differences(
         &self,
         other: &Self,

@@ -1,4 +1,5 @@
-//! Parses the headers that describe a body, such as `Content-Type` and `Content-Encoding`, and updates them after the body has changed.
+//! Parses the headers that describe a body, such as `Content-Type` and `Content-Encoding`, and
+//! updates them after the body has changed.
 
 use crate::protocol::transcoding::MessageCoding;
 use config::BodyFormat;
@@ -14,7 +15,8 @@ pub(crate) const OF_ORIGINAL_BYTES: [HeaderName; 6] = [
     HeaderName::from_static("repr-digest"),
 ];
 
-/// The accepted charsets, in which ASCII bytes mean what they mean in UTF-8. In others, an endpoint could read other names than shoal.
+/// The accepted charsets, in which ASCII bytes mean what they mean in UTF-8. In others, an endpoint
+/// could read other names than shoal.
 const CHARSETS: [&str; 5] = ["utf-8", "utf8", "us-ascii", "iso-8859-1", "windows-1252"];
 
 #[derive(Clone, Debug)]
@@ -92,7 +94,8 @@ impl ContentHead {
     }
 }
 
-/// Updates a message's headers for a new, uncompressed body. `length` is `None` where it is not known, as for HEAD.
+/// Updates a message's headers for a new, uncompressed body. `length` is `None` where it is not
+/// known, as for HEAD.
 pub(crate) fn describe(
     headers: &mut HeaderMap,
     length: Option<usize>,

@@ -1,4 +1,5 @@
-//! Copies a body while it streams through, up to a size limit. Copying never delays the body and never makes it fail.
+//! Copies a body while it streams through, up to a size limit. Copying never delays the body and
+//! never makes it fail.
 
 use super::memory::{MemoryBudget, ReservedMemory};
 use bytes::Bytes;
@@ -22,13 +23,15 @@ pub(crate) type Copied = Result<Bytes, CopyFailure>;
 pub(crate) struct BodyCopy {
     bytes: Vec<u8>,
     size_max: usize,
-    /// The memory reserved for the copy of the body. It is `None` once copying has ended, and so is `receiver`.
+    /// The memory reserved for the copy of the body. It is `None` once copying has ended, and so is
+    /// `receiver`.
     memory: Option<ReservedMemory>,
     receiver: Option<Box<dyn FnOnce(Copied) + Send + Sync>>,
 }
 
 impl BodyCopy {
-    /// Starts a copy of a body. `receiver` is called once, unless the copy is dropped before the end of the body.
+    /// Starts a copy of a body. `receiver` is called once, unless the copy is dropped before the
+    /// end of the body.
     pub(crate) fn new(
         size_max: usize,
         budget: &MemoryBudget,

@@ -1,8 +1,9 @@
-//! Computes how much a request is charged against its limits, from the usage that its response reports (such as LLM tokens) and from how
-//! the request ended.
+//! Computes how much a request is charged against its limits, from the usage that its response
+//! reports (such as LLM tokens) and from how the request ended.
 //!
-//! The response body is scanned in chunks of any size, without buffering: `unpacker` decompresses it, `events` finds the JSON in it, and
-//! `fields` extracts the numbers from that JSON. `request/features/cost.rs` passes the response in, and charges the result to the limits.
+//! The response body is scanned in chunks of any size, without buffering: `unpacker` decompresses
+//! it, `events` finds the JSON in it, and `fields` extracts the numbers from that JSON.
+//! `request/features/cost.rs` passes the response in, and charges the result to the limits.
 
 pub(crate) mod background;
 mod events;
@@ -36,9 +37,11 @@ pub(crate) struct CostMeter {
 struct Reported {
     /// The sum of the reported costs. `None` if the response has had no number.
     sum: Option<u64>,
-    /// Whether a cost field of the response was not a number, or the body could not be decompressed.
+    /// Whether a cost field of the response was not a number, or the body could not be
+    /// decompressed.
     has_invalid: bool,
-    /// The estimated LLM tokens of the text that has been streamed since the response last reported a count.
+    /// The estimated LLM tokens of the text that has been streamed since the response last reported
+    /// a count.
     uncounted_tokens: u64,
     stored: StoredWork,
 }
@@ -46,22 +49,26 @@ struct Reported {
 /// Facts about a finished request that affect its cost and are not in the response.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RequestEnd {
-    /// Whether the caller has left while an endpoint worked on the request, before the head of the response.
+    /// Whether the caller has left while an endpoint worked on the request, before the head of the
+    /// response.
     pub(crate) is_abandoned: bool,
     pub(crate) is_failed_call: bool,
     pub(crate) bytes_in: u64,
-    /// A hash of the request's path, if its method is safe, such as GET. It identifies an LLM background job whose response has no id.
+    /// A hash of the request's path, if its method is safe, such as GET. It identifies an LLM
+    /// background job whose response has no id.
     pub(crate) read_path: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Charge {
-    /// The cost that the request is charged against its limits, between the `min` and `max` of the route's cost settings.
+    /// The cost that the request is charged against its limits, between the `min` and `max` of the
+    /// route's cost settings.
     pub(crate) cost: u64,
     pub(crate) basis: CostBasis,
 }
 
-/// How the cost charged for a request was determined, such as from the response's own number or from the route's minimum.
+/// How the cost charged for a request was determined, such as from the response's own number or
+/// from the route's minimum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum CostBasis {
@@ -146,8 +153,8 @@ impl CostMeter {
         self.is_complete = true;
     }
 
-    /// Computes what the request costs. For a background job of an LLM API, also returns what other nodes have to know: the job's id, and
-    /// the tokens charged for it.
+    /// Computes what the request costs. For a background job of an LLM API, also returns what other
+    /// nodes have to know: the job's id, and the tokens charged for it.
     pub(crate) fn charge(
         &self,
         end: RequestEnd,
@@ -201,7 +208,8 @@ impl CostMeter {
         }
     }
 
-    /// Computes a request's cost from its response alone, ignoring what other requests were charged for the same background job.
+    /// Computes a request's cost from its response alone, ignoring what other requests were charged
+    /// for the same background job.
     fn charge_of_own(
         &self,
         Reported {
@@ -220,12 +228,14 @@ impl CostMeter {
             .map_or(end.is_abandoned, |status| status.as_u16() < 300);
         let (cost, basis) = match sum {
             Some(sum) if sum > max => (max, CostBasis::Capped),
-            // A stream may also end properly with an event that reports an error in the place of its last count.
+            // A stream may also end properly with an event that reports an error in the place of
+            // its last count.
             Some(sum) if uncounted_tokens > 0 => (sum + uncounted_tokens, CostBasis::Partial),
             Some(sum) if !has_invalid => (sum, CostBasis::Reported),
             None if !is_served || end.is_failed_call => (min, CostBasis::Minimum),
             _ => {
-                // Without text, a complete response of a model's API is one that has no tokens, such as that to an upload.
+                // Without text, a complete response of a model's API is one that has no tokens,
+                // such as that to an upload.
                 let has_prompt = self.has_model() && (uncounted_tokens > 0 || !self.is_complete);
                 let unknown = missing.unwrap_or(if has_prompt {
                     end.bytes_in.div_ceil(BYTES_PER_TOKEN)
@@ -267,7 +277,8 @@ impl Reported {
     }
 }
 
-/// Parses a cost as a non-negative decimal number, rounded up. A number beyond the range becomes `u64::MAX`.
+/// Parses a cost as a non-negative decimal number, rounded up. A number beyond the range becomes
+/// `u64::MAX`.
 fn parse_cost(text: &[u8]) -> Option<u64> {
     // Rust would also take `inf` and `NaN`.
     let text = str::from_utf8(text.trim_ascii())

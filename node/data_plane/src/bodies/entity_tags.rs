@@ -1,5 +1,6 @@
-//! Handles the `ETag` of a response whose body shoal has edited. The tag gets a suffix that identifies the edits. The endpoint does not
-//! know that suffix, so it is removed from conditional requests.
+//! Handles the `ETag` of a response whose body shoal has edited. The tag gets a suffix that
+//! identifies the edits. The endpoint does not know that suffix, so it is removed from conditional
+//! requests.
 
 use config::BodyStep;
 use fnv::FnvHasher;
@@ -14,8 +15,8 @@ pub(crate) fn suffix(steps: &[BodyStep]) -> String {
     suffix_of(&serde_json::json!(steps).to_string())
 }
 
-/// Returns the suffix that is appended to the `ETag` of an edited response: a hash of `changes`, which may be any string that describes the
-/// edits.
+/// Returns the suffix that is appended to the `ETag` of an edited response: a hash of `changes`,
+/// which may be any string that describes the edits.
 pub(crate) fn suffix_of(changes: &str) -> String {
     let mut hash = FnvHasher::default();
     hash.write(changes.as_bytes());
@@ -42,8 +43,8 @@ pub(crate) fn add_suffix(headers: &mut HeaderMap, suffix: &str) {
     );
 }
 
-/// Keeps only the tags of `If-None-Match` that have this suffix, and strips it. Other tags stand for a body that was changed in another way
-/// than this route's.
+/// Keeps only the tags of `If-None-Match` that have this suffix, and strips it. Other tags stand
+/// for a body that was changed in another way than this route's.
 pub(crate) fn keep_own_tags(headers: &mut HeaderMap, suffix: &str) {
     let own = |tag: &str| {
         if tag == "*" {
@@ -61,8 +62,8 @@ pub(crate) fn keep_own_tags(headers: &mut HeaderMap, suffix: &str) {
     }
 }
 
-/// Removes the suffix that any route's response edits have added from the entity tags in `If-Match`. A write seldom uses the same route as
-/// the read that returned the tag.
+/// Removes the suffix that any route's response edits have added from the entity tags in
+/// `If-Match`. A write seldom uses the same route as the read that returned the tag.
 pub(crate) fn remove_any_suffix(headers: &mut HeaderMap) {
     let original = |tag: &str| {
         let (start, digits) = tag.strip_suffix('"')?.rsplit_once(START)?;

@@ -1,4 +1,5 @@
-//! The reasons for which a body or a parameter is refused. The error messages never contain a value from the request or the response.
+//! The reasons for which a body or a parameter is refused. The error messages never contain a value
+//! from the request or the response.
 
 use super::json_edit::{DEPTH_MAX, JsonError};
 use config::TemplateFailure;
@@ -9,7 +10,8 @@ use std::fmt;
 /// The most schema violations that the rejection of one request lists.
 pub(crate) const VIOLATIONS_MAX: usize = 20;
 
-/// The longest JSON Pointer in a violation. Longer ones are cut, because the caller chooses their names.
+/// The longest JSON Pointer in a violation. Longer ones are cut, because the caller chooses their
+/// names.
 const POINTER_MAX: usize = 256;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,7 +42,8 @@ pub struct Violation {
     /// `body`, `path`, `query`, `header` or `cookie`.
     #[serde(rename = "in")]
     pub part: String,
-    /// The JSON Pointer to the value that violates the schema. That of a parameter begins with its name.
+    /// The JSON Pointer to the value that violates the schema. That of a parameter begins with its
+    /// name.
     pub pointer: String,
     pub detail: String,
 }

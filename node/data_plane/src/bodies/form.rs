@@ -1,4 +1,5 @@
-//! Validates a form body against the schema of its OpenAPI operation. As with parameters, it passes if any one interpretation is valid.
+//! Validates a form body against the schema of its OpenAPI operation. As with parameters, it passes
+//! if any one interpretation is valid.
 
 use super::{
     parameters::plain,
@@ -25,8 +26,8 @@ pub(super) fn of_urlencoded(body: &[u8]) -> FormFields {
         .collect()
 }
 
-/// Parses a multipart form (RFC 7578). `None` for whatever programs could read in different ways: a boundary within a part, or a part with
-/// two names.
+/// Parses a multipart form (RFC 7578). `None` for whatever programs could read in different ways: a
+/// boundary within a part, or a part with two names.
 pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
     let delimiter = format!("--{boundary}");
     let mut fields = Vec::new();
@@ -58,7 +59,8 @@ pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
     body[at..].starts_with(b"--").then_some(fields)
 }
 
-/// The value of a parameter of a header, without its quotes. `None` unless it is there once, and has no escapes.
+/// The value of a parameter of a header, without its quotes. `None` unless it is there once, and
+/// has no escapes.
 pub(super) fn parameter<'h>(header: &'h str, wanted: &str) -> Option<&'h str> {
     let all = header
         .split(';')
@@ -80,8 +82,8 @@ pub(super) fn parameter<'h>(header: &'h str, wanted: &str) -> Option<&'h str> {
     Some(value).filter(|value| !value.is_empty() && !value.contains(['"', '\\']))
 }
 
-/// Validates a form against its schema in each way that its strings can be converted to JSON. Returns no violations if one conversion fits,
-/// and otherwise up to `max` violations of the first.
+/// Validates a form against its schema in each way that its strings can be converted to JSON.
+/// Returns no violations if one conversion fits, and otherwise up to `max` violations of the first.
 pub(super) fn violations(
     fields: &FormFields,
     form: &ApiForm,
@@ -127,7 +129,8 @@ pub(super) fn violations(
     first.unwrap_or_default()
 }
 
-/// Splits a form field's name into its nested names: `a[b][c]`, and also `a.b` if the form's schema has an object `a`.
+/// Splits a form field's name into its nested names: `a[b][c]`, and also `a.b` if the form's schema
+/// has an object `a`.
 fn steps<'n>(name: &'n str, form: &ApiForm) -> Vec<&'n str> {
     let (start, rest) = name.split_at(name.find(['[', '.']).unwrap_or(name.len()));
     let inner = match rest.strip_prefix('.') {

@@ -1,8 +1,9 @@
-//! Edits a JSON document in its text form, by cutting and inserting. Each edit is one pass that also checks the syntax of the whole
-//! document.
+//! Edits a JSON document in its text form, by cutting and inserting. Each edit is one pass that
+//! also checks the syntax of the whole document.
 //!
-//! Paths descend into arrays whether or not they say so explicitly. An edit that hides or replaces a field also applies to other spellings
-//! of its name that some parser would read as the same field.
+//! Paths descend into arrays whether or not they say so explicitly. An edit that hides or replaces
+//! a field also applies to other spellings of its name that some parser would read as the same
+//! field.
 
 #[cfg(test)]
 mod tests;
@@ -14,12 +15,15 @@ use config::{JsonEdits, JsonPath, JsonStep};
 use smallvec::SmallVec;
 use std::{borrow::Cow, ops::Range};
 
-/// Options for editing one JSON body: how names match, whether it is an error response, and how large it may become.
+/// Options for editing one JSON body: how names match, whether it is an error response, and how
+/// large it may become.
 #[derive(Clone, Copy)]
 pub(crate) struct EditRules {
-    /// Whether JSON field names match as in protobuf's JSON mapping, where `unit_price` and `unitPrice` name the same field.
+    /// Whether JSON field names match as in protobuf's JSON mapping, where `unit_price` and
+    /// `unitPrice` name the same field.
     pub(crate) is_protobuf: bool,
-    /// Whether the body is an error response. Such a body is not wrapped in an object, and is unwrapped only if it can be.
+    /// Whether the body is an error response. Such a body is not wrapped in an object, and is
+    /// unwrapped only if it can be.
     pub(crate) is_error: bool,
     /// The largest size of the edited body, in bytes.
     pub(crate) size_max: usize,
@@ -31,7 +35,8 @@ type Steps<'p> = &'p [JsonStep];
 /// The remaining steps of each JSON path that has matched up to the current value.
 type OpenPaths<'p> = SmallVec<[Steps<'p>; 8]>;
 
-/// Applies edits to a JSON body. `values` has the JSON for each path of `set`; `None` removes the field.
+/// Applies edits to a JSON body. `values` has the JSON for each path of `set`; `None` removes the
+/// field.
 pub(crate) fn apply<'t>(
     edits: &JsonEdits,
     values: &[Option<String>],
@@ -80,8 +85,8 @@ pub(crate) fn apply<'t>(
     }
 }
 
-/// Whether the `remove` or `set` edits remove or overwrite the JSON field at the path `names`, or a field that contains it. With
-/// `with_keep`, a field that the `keep` edit drops counts as well.
+/// Whether the `remove` or `set` edits remove or overwrite the JSON field at the path `names`, or a
+/// field that contains it. With `with_keep`, a field that the `keep` edit drops counts as well.
 pub(crate) fn hides(
     edits: &JsonEdits,
     names: &[JsonStep],
@@ -191,8 +196,8 @@ impl EditRules {
         }
     }
 
-    /// Whether an endpoint could take a field name for `step`. Go and ASP.NET read names in any letter case, Go also with `ſ` for `s`, and
-    /// programs in C up to the first NUL.
+    /// Whether an endpoint could take a field name for `step`. Go and ASP.NET read names in any
+    /// letter case, Go also with `ſ` for `s`, and programs in C up to the first NUL.
     #[inline]
     fn is_alike(self, name: &str, step: &JsonStep) -> bool {
         let JsonStep::Name(wanted) = step else {
@@ -265,7 +270,8 @@ impl Editor<'_> {
         self.replace(entry.separator.start..end, "")
     }
 
-    /// Keeps an entry of an object or list, and removes the comma before it if it is the first that stays.
+    /// Keeps an entry of an object or list, and removes the comma before it if it is the first that
+    /// stays.
     #[inline]
     fn keep_entry(&mut self, entry: &Entry, has_kept: &mut bool) -> Result<(), JsonError> {
         if std::mem::replace(has_kept, true) || entry.separator.is_empty() {
@@ -314,7 +320,8 @@ impl Editor<'_> {
         let mut open = SmallVec::<[(Steps<'_>, bool); 8]>::new();
         for mut steps in paths.iter().copied() {
             while let [first @ (JsonStep::Each | JsonStep::AnyDepth), rest @ ..] = steps {
-                // PHP writes a list with gaps as an object, so what is removed from a list is removed from that.
+                // PHP writes a list with gaps as an object, so what is removed from a list is
+                // removed from that.
                 open.extend((!keeps || *first == JsonStep::AnyDepth).then_some((steps, false)));
                 steps = rest;
             }
@@ -364,7 +371,8 @@ impl Editor<'_> {
         Ok(())
     }
 
-    /// Calls `leaf` for each JSON object at the path `steps`, descending into all items of the arrays on the way.
+    /// Calls `leaf` for each JSON object at the path `steps`, descending into all items of the
+    /// arrays on the way.
     fn visit(&mut self, steps: Steps<'_>, leaf: Leaf<'_>) -> Result<(), JsonError> {
         let names = &steps[steps
             .iter()

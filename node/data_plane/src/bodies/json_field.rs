@@ -2,8 +2,8 @@
 
 use super::json_scanner::JsonScanner;
 
-/// Returns the string or number at a dotted path, such as `a.b`, in a JSON body. `None` for any other value, and for a body that is not
-/// JSON.
+/// Returns the string or number at a dotted path, such as `a.b`, in a JSON body. `None` for any
+/// other value, and for a body that is not JSON.
 pub(crate) fn text(body: &[u8], path: &str) -> Option<String> {
     let mut scanner = JsonScanner::new(str::from_utf8(body).ok()?);
     for name in path.split('.') {

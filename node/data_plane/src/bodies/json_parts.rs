@@ -1,11 +1,13 @@
-//! Splits JSON into the texts of its parts, so that some can be changed while the others keep their bytes.
+//! Splits JSON into the texts of its parts, so that some can be changed while the others keep their
+//! bytes.
 
 use serde::de::IgnoredAny;
 
 /// The most parts of one list or object.
 const PARTS_MAX: usize = 200_000;
 
-/// Splits a list into the texts of its items, or an object into those of its names and values. `None` unless it begins with `opening`.
+/// Splits a list into the texts of its items, or an object into those of its names and values.
+/// `None` unless it begins with `opening`.
 pub(super) fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
     let mut rest = json.trim_start().strip_prefix(opening)?;
     let mut parts = Vec::new();
@@ -23,8 +25,8 @@ pub(super) fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
     None
 }
 
-/// Returns the JSON text of the member `name` of an object. `parts` has the texts of the object's names and values, alternating. Of two
-/// with the same name, the last counts.
+/// Returns the JSON text of the member `name` of an object. `parts` has the texts of the object's
+/// names and values, alternating. Of two with the same name, the last counts.
 pub(super) fn member<'j>(parts: &[&'j str], name: &str) -> Option<&'j str> {
     parts
         .chunks_exact(2)

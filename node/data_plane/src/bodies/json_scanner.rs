@@ -30,7 +30,8 @@ pub(super) struct Container {
     is_first: bool,
 }
 
-/// A member of a JSON object or an item of an array. When it is returned, the scanner is positioned at its value.
+/// A member of a JSON object or an item of an array. When it is returned, the scanner is positioned
+/// at its value.
 pub(super) struct Entry {
     /// The range from the end of the previous entry to the start of this one. Empty for the first.
     pub(super) separator: Range<usize>,
@@ -105,7 +106,8 @@ impl<'t> JsonScanner<'t> {
         })
     }
 
-    /// Returns the next entry of a container, or `None` at its end. The previous entry's value must have been consumed.
+    /// Returns the next entry of a container, or `None` at its end. The previous entry's value must
+    /// have been consumed.
     #[inline(always)]
     pub(super) fn next(&mut self, container: &mut Container) -> Result<Option<Entry>, JsonError> {
         let mut before = self.at;
@@ -134,7 +136,8 @@ impl<'t> JsonScanner<'t> {
         Ok(Some(entry))
     }
 
-    /// The name of a member without its escapes. Half of a surrogate pair is malformed, because some programs leave it out.
+    /// The name of a member without its escapes. Half of a surrogate pair is malformed, because
+    /// some programs leave it out.
     #[inline]
     pub(super) fn name(&self, member: &Entry) -> Result<Cow<'t, str>, JsonError> {
         if !member.has_escapes {
@@ -230,7 +233,8 @@ impl<'t> JsonScanner<'t> {
         }
     }
 
-    /// Skips a value like [`Self::skip`], refuses names that one object has twice, and returns the number of values.
+    /// Skips a value like [`Self::skip`], refuses names that one object has twice, and returns the
+    /// number of values.
     fn count(&mut self, names: &mut Vec<(Cow<'t, str>, usize)>) -> Result<usize, JsonError> {
         if !matches!(self.byte(), b'{' | b'[') {
             return self.skip().map(|_| 1);
@@ -251,18 +255,21 @@ impl<'t> JsonScanner<'t> {
     }
 }
 
-/// Checks that `text` is valid JSON without duplicate member names, and returns the number of its values.
+/// Checks that `text` is valid JSON without duplicate member names, and returns the number of its
+/// values.
 pub(super) fn count_values(text: &str) -> Result<usize, JsonError> {
     let mut scanner = JsonScanner::new(text);
     let values = scanner.count(&mut Vec::new())?;
     scanner.end().map(|()| values)
 }
 
-/// The number of bytes before the first quote, backslash or control character. It looks at eight at a time.
+/// The number of bytes before the first quote, backslash or control character. It looks at eight at
+/// a time.
 #[inline(always)]
 fn plain_length(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 0xff;
-    // The lowest byte below `bound` gets its top bit set. Bytes after it may be wrong, and are not looked at.
+    // The lowest byte below `bound` gets its top bit set. Bytes after it may be wrong, and are not
+    // looked at.
     let below = |word: u64, bound: u8| word.wrapping_sub(ONES * u64::from(bound)) & !word;
     let (words, rest) = bytes.as_chunks::<8>();
     for (index, word) in words

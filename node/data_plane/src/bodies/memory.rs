@@ -1,5 +1,5 @@
-//! A memory budget that limits the total size of a node's buffered bodies, or of its compressors. Without it, many slow callers could
-//! occupy gigabytes.
+//! A memory budget that limits the total size of a node's buffered bodies, or of its compressors.
+//! Without it, many slow callers could occupy gigabytes.
 
 use bytes::Bytes;
 use std::sync::{
@@ -9,11 +9,12 @@ use std::sync::{
 
 pub(crate) const TOTAL_MAX: usize = 256 << 20;
 
-/// The largest body that counts as small, in bytes. Larger bodies may not use the last quarter of the memory budget, which is kept for
-/// small ones.
+/// The largest body that counts as small, in bytes. Larger bodies may not use the last quarter of
+/// the memory budget, which is kept for small ones.
 const SMALL_MAX: usize = 64 << 10;
 
-/// A limit on the total memory for bodies that a node buffers or compresses, with the number of bytes in use.
+/// A limit on the total memory for bodies that a node buffers or compresses, with the number of
+/// bytes in use.
 #[derive(Clone, Debug)]
 pub struct MemoryBudget {
     used: Arc<AtomicUsize>,
@@ -33,7 +34,8 @@ pub(crate) struct ReservedMemory {
     budget: MemoryBudget,
 }
 
-/// A buffered body that counts against the memory budget for as long as any part of it is referenced.
+/// A buffered body that counts against the memory budget for as long as any part of it is
+/// referenced.
 struct HeldBody {
     bytes: Vec<u8>,
     _memory: ReservedMemory,
@@ -51,7 +53,8 @@ impl MemoryBudget {
         self.reserve_for_body(size, 0)
     }
 
-    /// Reserves `size` bytes for a body of `length` bytes, or for the work on it. `None` if there is not enough memory.
+    /// Reserves `size` bytes for a body of `length` bytes, or for the work on it. `None` if there
+    /// is not enough memory.
     pub(crate) fn reserve_for_body(&self, size: usize, length: usize) -> Option<ReservedMemory> {
         let mut memory = ReservedMemory {
             size: 0,
@@ -66,7 +69,8 @@ impl MemoryBudget {
 }
 
 impl ReservedMemory {
-    /// Grows the reservation to `size` bytes, for a body of `length` bytes. Returns whether there was enough memory.
+    /// Grows the reservation to `size` bytes, for a body of `length` bytes. Returns whether there
+    /// was enough memory.
     pub(crate) fn grow_to(&mut self, size: usize, length: usize) -> bool {
         let total = self.budget.total;
         let more = size.saturating_sub(self.size);

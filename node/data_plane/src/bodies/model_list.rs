@@ -5,7 +5,8 @@ use serde_json::json;
 
 pub(crate) const EMPTY: &str = r#"{"object":"list","data":[]}"#;
 
-/// Removes the models that `is_shown` refuses, and adds those of `own` that the list lacks. `None` if it has another form.
+/// Removes the models that `is_shown` refuses, and adds those of `own` that the list lacks. `None`
+/// if it has another form.
 pub(crate) fn filtered<'n>(
     json: &str,
     own: impl Iterator<Item = &'n str>,

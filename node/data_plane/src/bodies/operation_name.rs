@@ -1,5 +1,5 @@
-//! Reads the name of the requested API operation or MCP tool from a JSON request body. An ambiguous body, which an endpoint could parse
-//! differently, is refused.
+//! Reads the name of the requested API operation or MCP tool from a JSON request body. An ambiguous
+//! body, which an endpoint could parse differently, is refused.
 //!
 //! `request/admit/operation.rs` calls this module, and selects the operation by that name.
 
@@ -9,7 +9,8 @@ use std::{
     fmt,
 };
 
-/// The most member names of one JSON object that are checked for duplicates. A body with more in one object is refused as ambiguous.
+/// The most member names of one JSON object that are checked for duplicates. A body with more in
+/// one object is refused as ambiguous.
 const NAMES_MAX: usize = 10_000;
 
 /// Why the operation that a request calls cannot be read unambiguously from its JSON body.
@@ -91,13 +92,15 @@ pub(crate) fn mcp_message(body: &[u8]) -> Result<McpMessage, UnclearBody> {
     Ok(McpMessage { method, tool })
 }
 
-/// Whether `text` differs from one of the `known` names only in case or surrounding spaces, so that a server could confuse them.
+/// Whether `text` differs from one of the `known` names only in case or surrounding spaces, so that
+/// a server could confuse them.
 pub(crate) fn has_lookalike<'k>(text: &str, mut known: impl Iterator<Item = &'k str>) -> bool {
     let own = folded(text);
     known.any(|known| known != text && folded(known) == own)
 }
 
-/// Whether an endpoint may take two names for the same field, as protobuf does with `model_name` and `modelName`.
+/// Whether an endpoint may take two names for the same field, as protobuf does with `model_name`
+/// and `modelName`.
 pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
     // A name such as `_method` is a field of its own.
     let plain = |name: &str| (name.starts_with('_'), folded(name).replace('_', ""));
@@ -110,8 +113,8 @@ pub(crate) fn has_member(body: &[u8], is_wanted: impl Fn(&str) -> bool) -> bool 
         .is_ok_and(|members| members.keys().any(|name| is_wanted(name)))
 }
 
-/// Trims a string and folds its case, to find names that an endpoint could take for the same. As in Go's JSON decoder, the long s counts as
-/// `s` and the kelvin sign as `k`.
+/// Trims a string and folds its case, to find names that an endpoint could take for the same. As in
+/// Go's JSON decoder, the long s counts as `s` and the kelvin sign as `k`.
 fn folded(text: &str) -> String {
     text.trim_matches(|it: char| it.is_whitespace() || it.is_control())
         .to_uppercase()
@@ -131,7 +134,8 @@ fn read(body: &[u8], wanted: Wanted<'_>) -> Result<Found, UnclearBody> {
     found.unwrap_or(Err(UnclearBody::NotJson))
 }
 
-/// The JSON members to look for: one with a string value, and one whose value is an object with such a member.
+/// The JSON members to look for: one with a string value, and one whose value is an object with
+/// such a member.
 #[derive(Clone, Copy)]
 struct Wanted<'a> {
     text: &'a str,
@@ -183,10 +187,12 @@ impl<'de> Visitor<'de> for Wanted<'_> {
 /// A serde visitor that accepts any JSON value, and keeps it only if it is a string.
 struct Text;
 
-/// A serde visitor that accepts any JSON value, and searches it for the wanted members if it is an object.
+/// A serde visitor that accepts any JSON value, and searches it for the wanted members if it is an
+/// object.
 struct Inner<'a>(Wanted<'a>);
 
-/// Implements the methods of a serde visitor for null, booleans, numbers and arrays. Each skips the value and returns `$other`.
+/// Implements the methods of a serde visitor for null, booleans, numbers and arrays. Each skips the
+/// value and returns `$other`.
 macro_rules! passes_over {
     ($other:expr) => {
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,7 +1,7 @@
 //! Validates the parameters of a request against those of its OpenAPI operation.
 //!
-//! A parameter is a string, but its schema describes JSON. If it has several interpretations, such as `5` as a number or as a string, it
-//! passes if any one of them is valid.
+//! A parameter is a string, but its schema describes JSON. If it has several interpretations, such
+//! as `5` as a number or as a string, it passes if any one of them is valid.
 
 use super::{
     fault::{VIOLATIONS_MAX, Violation},
@@ -10,10 +10,12 @@ use super::{
 use crate::protocol::request_target::unescape;
 use config::{ApiParameter, ParameterPlace, ParameterStyle, ValueShape};
 
-/// The parameters of a query: names without their escapes, and values with them, because a separator may be escaped in a value.
+/// The parameters of a query: names without their escapes, and values with them, because a
+/// separator may be escaped in a value.
 pub(crate) struct QueryPairs<'q>(Vec<(String, &'q str)>);
 
-/// The raw input from which one OpenAPI parameter of a request is read: its own values, or the whole query.
+/// The raw input from which one OpenAPI parameter of a request is read: its own values, or the
+/// whole query.
 pub(crate) enum Sent<'s> {
     /// The unescaped values from the path, headers or cookies.
     Texts(Vec<String>),
@@ -57,7 +59,8 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
         ))
     };
     let readings = match sent {
-        // Browsers send a cookie once for each path and domain that it was set for. Whichever an endpoint takes has to fit.
+        // Browsers send a cookie once for each path and domain that it was set for. Whichever an
+        // endpoint takes has to fit.
         Sent::Texts(texts)
             if texts.len() > 1
                 && parameter.place == ParameterPlace::Cookie
@@ -168,14 +171,14 @@ fn of_texts(parameter: &ApiParameter, texts: &[String]) -> Result<Vec<Reading>, 
         .collect())
 }
 
-/// If the parameter's schema allows neither a scalar nor a list, returns `text` as a plain string, so that it fails validation instead of
-/// counting as absent.
+/// If the parameter's schema allows neither a scalar nor a list, returns `text` as a plain string,
+/// so that it fails validation instead of counting as absent.
 fn text_if_object(shape: &ValueShape, text: String) -> Option<Reading> {
     (!shape.may_be_scalar() && shape.items.is_none()).then_some(Reading::Text(text))
 }
 
-/// Returns the possible interpretations of an OpenAPI parameter whose value was split at its separators into `parts`: as an object and as a
-/// list, where its schema allows.
+/// Returns the possible interpretations of an OpenAPI parameter whose value was split at its
+/// separators into `parts`: as an object and as a list, where its schema allows.
 fn of_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Reading> {
     let mut readings = Vec::new();
     let is_empty = parts == [""];

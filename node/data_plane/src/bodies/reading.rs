@@ -1,15 +1,17 @@
-//! Converts the strings of a parameter or a form into JSON, so that they can be validated against a schema.
+//! Converts the strings of a parameter or a form into JSON, so that they can be validated against a
+//! schema.
 
 use super::json_scanner::count_values;
 use config::ValueShape;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The most bracketed names that are split off a field name such as `a[b][c]`. The rest counts as part of the last.
+/// The most bracketed names that are split off a field name such as `a[b][c]`. The rest counts as
+/// part of the last.
 const BRACKETS_MAX: usize = 8;
 
-/// One interpretation of a request parameter or a form as nested lists and objects. Its values are still strings, not yet converted to the
-/// types of the schema.
+/// One interpretation of a request parameter or a form as nested lists and objects. Its values are
+/// still strings, not yet converted to the types of the schema.
 pub(super) enum Reading {
     Text(String),
     List(Vec<Reading>),
@@ -18,15 +20,18 @@ pub(super) enum Reading {
 
 #[derive(Clone, Copy)]
 pub(super) struct Typing {
-    /// Whether a parameter or form value, such as `5`, is converted if its schema allows both a string and another type.
+    /// Whether a parameter or form value, such as `5`, is converted if its schema allows both a
+    /// string and another type.
     pub(super) is_typed: bool,
-    /// Whether values may be written as HTML forms send them: a boolean as a checkbox's value, and a number as `.5`.
+    /// Whether values may be written as HTML forms send them: a boolean as a checkbox's value, and
+    /// a number as `.5`.
     pub(super) is_lenient: bool,
     /// Whether a string value may contain a JSON-encoded array or object.
     pub(super) reads_json: bool,
 }
 
-/// Splits a string such as `[a][b]` into its names. `None` unless it begins and ends with a bracket.
+/// Splits a string such as `[a][b]` into its names. `None` unless it begins and ends with a
+/// bracket.
 pub(super) fn brackets(text: &str) -> Option<Vec<&str>> {
     Some(
         text.strip_prefix('[')?
@@ -37,8 +42,8 @@ pub(super) fn brackets(text: &str) -> Option<Vec<&str>> {
 }
 
 impl Reading {
-    /// Builds a nested value from the fields of a form, each given as a path of names. A repeated field becomes a list. An empty name, as
-    /// in `a[]`, appends an item to a list.
+    /// Builds a nested value from the fields of a form, each given as a path of names. A repeated
+    /// field becomes a list. An empty name, as in `a[]`, appends an item to a list.
     pub(super) fn of_fields<'n>(fields: impl Iterator<Item = (Vec<&'n str>, String)>) -> Self {
         let mut top = Self::Fields(BTreeMap::new());
         for (names, value) in fields {
@@ -141,7 +146,8 @@ fn is_json_of(text: &str, shape: &ValueShape) -> bool {
         && count_values(text).is_ok()
 }
 
-/// Converts a string from a parameter or form into JSON of another type that its schema allows, such as a number or a boolean.
+/// Converts a string from a parameter or form into JSON of another type that its schema allows,
+/// such as a number or a boolean.
 fn typed(text: &str, shape: &ValueShape, typing: Typing) -> Option<String> {
     let (sign, digits) = text
         .strip_prefix('-')

@@ -1,4 +1,5 @@
-//! Extracts the structure of a request body, for the sample of recent requests against which draft configurations are evaluated.
+//! Extracts the structure of a request body, for the sample of recent requests against which draft
+//! configurations are evaluated.
 
 use super::{content_head::ContentHead, form, json_scanner::count_values};
 use crate::telemetry::request_sample::{BodyShape, FieldHash, Shape};
@@ -7,20 +8,24 @@ use config::{BodyFormat, MULTIPART_FORM};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// The largest request body, in bytes, whose structure is recorded for checking draft configurations against recent requests. It also
-/// applies after decompression. The work is done on the request's worker thread.
+/// The largest request body, in bytes, whose structure is recorded for checking draft
+/// configurations against recent requests. It also applies after decompression. The work is done on
+/// the request's worker thread.
 pub(crate) const SIZE_MAX: usize = 64 << 10;
 
-/// The most values, nested ones included, in the structure that is recorded of a sampled request body. A larger structure is not kept.
+/// The most values, nested ones included, in the structure that is recorded of a sampled request
+/// body. A larger structure is not kept.
 const PARTS_MAX: usize = 1_000;
 
-/// Whether bodies of this content type can be validated against a schema: JSON, URL-encoded forms and multipart forms.
+/// Whether bodies of this content type can be validated against a schema: JSON, URL-encoded forms
+/// and multipart forms.
 pub(crate) fn has_shape(head: &ContentHead) -> bool {
     matches!(head.format, Some(BodyFormat::Json | BodyFormat::Form))
         || head.media_type == MULTIPART_FORM
 }
 
-/// Returns the structure of a JSON or form body, for later checks against a schema. `None` if it cannot be determined.
+/// Returns the structure of a JSON or form body, for later checks against a schema. `None` if it
+/// cannot be determined.
 pub(crate) fn of(body: Bytes, head: &ContentHead, salt: u64) -> Option<BodyShape> {
     let body = head.coding?.unpack(body, SIZE_MAX).ok()?;
     let shape = match head.format {
@@ -58,8 +63,9 @@ pub fn of_json(value: &Value, salt: u64) -> Shape {
     }
 }
 
-/// Returns the structure of a form body: its hashed field names, without values. `None` if that is ambiguous, because an empty field may
-/// count as absent, and a name may be a path to a nested field.
+/// Returns the structure of a form body: its hashed field names, without values. `None` if that is
+/// ambiguous, because an empty field may count as absent, and a name may be a path to a nested
+/// field.
 fn of_form(fields: &form::FormFields, salt: u64) -> Option<Shape> {
     let is_plain = fields
         .iter()

@@ -1,4 +1,5 @@
-//! Adds the option by which a streamed completion reports its usage, and removes the event that has it. All else keeps its bytes.
+//! Adds the option by which a streamed completion reports its usage, and removes the event that has
+//! it. All else keeps its bytes.
 
 use super::json_parts::{member, parts, replaced};
 use bytes::Bytes;
@@ -7,10 +8,12 @@ use memchr::memmem;
 pub(crate) const OPTIONS: &str = "stream_options";
 const INCLUDE: &str = "include_usage";
 
-/// The longest line of a stream that is held back until its end. The event with the usage is far shorter.
+/// The longest line of a stream that is held back until its end. The event with the usage is far
+/// shorter.
 const LINE_MAX: usize = 16 << 10;
 
-/// Returns the body with `stream_options.include_usage`. `None` if it does not ask for a stream, has that option, or is not JSON.
+/// Returns the body with `stream_options.include_usage`. `None` if it does not ask for a stream,
+/// has that option, or is not JSON.
 pub(crate) fn asking_for_usage(body: &[u8]) -> Option<String> {
     let json = str::from_utf8(body).ok()?;
     let members = parts(config::strip_bom(json), '{')?;

@@ -71,7 +71,8 @@ fn number(text: &str) -> Value {
         .unwrap_or_else(|| Value::from_object(JsonNumberText(text.into())))
 }
 
-/// The fields of a form or a query. A name that occurs several times or ends in `[]` is a list. `None` if a part is not UTF-8.
+/// The fields of a form or a query. A name that occurs several times or ends in `[]` is a list.
+/// `None` if a part is not UTF-8.
 pub(crate) fn of_form(text: &str) -> Option<Value> {
     let (mut fields, mut positions) = (Vec::<(String, bool, Vec<Value>)>::new(), HashMap::new());
     for pair in text

@@ -1,9 +1,10 @@
-//! Removes tools from an MCP server's response to `tools/list`. The remaining JSON is preserved byte for byte, because the order of a
-//! schema's fields matters to a language model.
+//! Removes tools from an MCP server's response to `tools/list`. The remaining JSON is preserved
+//! byte for byte, because the order of a schema's fields matters to a language model.
 
 use super::json_parts::{member, parts};
 
-/// Removes the tools that `is_shown` refuses from an MCP response, and makes its `cacheScope` private. `None` if it cannot be parsed.
+/// Removes the tools that `is_shown` refuses from an MCP response, and makes its `cacheScope`
+/// private. `None` if it cannot be parsed.
 pub(crate) fn filtered(json: &str, is_shown: impl Fn(&str) -> bool) -> Option<String> {
     let Some(result) = member(&parts(json, '{')?, "result").and_then(|result| parts(result, '{'))
     else {

@@ -1,5 +1,5 @@
-//! Processes one buffered body in this order: decompression, validation of the body that the caller sent, transformation, and validation of
-//! the body that the endpoint will receive.
+//! Processes one buffered body in this order: decompression, validation of the body that the caller
+//! sent, transformation, and validation of the body that the endpoint will receive.
 //!
 //! `request/features/bodies.rs` reads the body and runs these steps.
 
@@ -28,15 +28,19 @@ pub(super) const VALUES_MAX: usize = 1_000_000;
 /// The most bytes of memory that validation or a template takes for each value of a body.
 const VALUE_SIZE: usize = 128;
 
-/// The most values in a body for which all schema violations are listed. In a larger body, only the first is looked for.
+/// The most values in a body for which all schema violations are listed. In a larger body, only the
+/// first is looked for.
 const ALL_VIOLATIONS_UP_TO: usize = 2000;
 
-/// The largest body, in bytes, that is checked and changed on the request's worker thread, which takes less than a millisecond.
+/// The largest body, in bytes, that is checked and changed on the request's worker thread, which
+/// takes less than a millisecond.
 const QUICK_SIZE_MAX: usize = 32 << 10;
 
-/// The execution budget (fuel) of a body template on the request's worker thread. A unit may take 64 bytes of memory.
+/// The execution budget (fuel) of a body template on the request's worker thread. A unit may take
+/// 64 bytes of memory.
 const QUICK_FUEL: u64 = 20_000;
-/// The execution budgets (fuel) of a body template on another thread. They are tried in order, with more memory reserved each time.
+/// The execution budgets (fuel) of a body template on another thread. They are tried in order, with
+/// more memory reserved each time.
 const FUEL: [u64; 2] = [200_000, 1_000_000];
 
 /// The size limit of a transformed body, as a multiple of the limit for the original body.
@@ -55,19 +59,23 @@ pub(crate) enum BodySide {
     },
 }
 
-/// What decides how a request or response body is checked and changed: the route, the direction, and the content headers.
+/// What decides how a request or response body is checked and changed: the route, the direction,
+/// and the content headers.
 #[derive(Clone)]
 pub(crate) struct BodyRules {
     pub(crate) route: Arc<Route>,
     pub(crate) side: BodySide,
     pub(crate) head: ContentHead,
-    /// Whether validation is skipped, because the caller's body was validated already and this is an external processor's version of it.
+    /// Whether validation is skipped, because the caller's body was validated already and this is
+    /// an external processor's version of it.
     pub(crate) is_checked: bool,
 }
 
-/// How a body is treated, as decided from the headers of its message: it is streamed, buffered whole, or refused.
+/// How a body is treated, as decided from the headers of its message: it is streamed, buffered
+/// whole, or refused.
 pub(crate) enum BodyReading {
-    /// The body is streamed without buffering. Holds any fault found by a check in shadow mode, which reports faults but refuses nothing.
+    /// The body is streamed without buffering. Holds any fault found by a check in shadow mode,
+    /// which reports faults but refuses nothing.
     Stream(Option<BodyFault>),
     Whole,
     /// The body is refused unless it turns out to be empty.
@@ -78,9 +86,11 @@ pub(crate) enum BodyReading {
 pub(crate) struct BodyWork {
     pub(crate) rules: BodyRules,
     pub(crate) body: Bytes,
-    /// The JSON values that the `set` edits write into the body: one for each path of each edit, in order.
+    /// The JSON values that the `set` edits write into the body: one for each path of each edit, in
+    /// order.
     pub(crate) set_values: Vec<Option<String>>,
-    /// The request variables that the route's body templates use in addition to the body, as names and values.
+    /// The request variables that the route's body templates use in addition to the body, as names
+    /// and values.
     pub(crate) variables: Vec<(String, Value)>,
     pub(crate) is_protobuf: bool,
     pub(crate) memory: MemoryBudget,
@@ -101,14 +111,16 @@ enum Check<'r> {
     Operation(&'r ApiOperation),
 }
 
-/// The schema that a body has to fit and, if the body is a form, the rules for converting it to JSON first.
+/// The schema that a body has to fit and, if the body is a form, the rules for converting it to
+/// JSON first.
 type SchemaUse<'r> = (&'r Arc<BodySchema>, Option<&'r ApiForm>);
 
 /// A body with its content headers, as it is passed from one transformation step to the next.
 struct Content {
     bytes: Bytes,
     head: ContentHead,
-    /// The number of JSON values in the body. `None` until the body has been checked to be valid JSON without duplicate names.
+    /// The number of JSON values in the body. `None` until the body has been checked to be valid
+    /// JSON without duplicate names.
     values: Option<usize>,
 }
 
@@ -130,7 +142,8 @@ impl BodyRules {
         written.min(WHOLE_BODY_MAX) as usize
     }
 
-    /// Returns the validations of a request body, each with its mode: those before its transformations, or with `are_after` those after.
+    /// Returns the validations of a request body, each with its mode: those before its
+    /// transformations, or with `are_after` those after.
     fn checks(&self, are_after: bool) -> impl Iterator<Item = (Check<'_>, LimitMode)> {
         let schema = if are_after {
             None
@@ -157,7 +170,8 @@ impl BodyRules {
         self.checks(false).chain(self.checks(true)).next().is_some()
     }
 
-    /// Decides from the message's headers whether its body is streamed, buffered or refused, assuming that the body is not empty.
+    /// Decides from the message's headers whether its body is streamed, buffered or refused,
+    /// assuming that the body is not empty.
     pub(crate) fn reading(&self) -> BodyReading {
         if let Some(Err(fault)) = self
             .steps()
@@ -182,7 +196,8 @@ impl BodyRules {
         }
     }
 
-    /// Returns the enforced schemas that the request body has to fit as it is sent, or with `are_after` after its transformations.
+    /// Returns the enforced schemas that the request body has to fit as it is sent, or with
+    /// `are_after` after its transformations.
     pub(crate) fn enforced_schemas(&self, are_after: bool) -> Vec<Arc<BodySchema>> {
         let of = |(check, _): (Check<'_>, _)| match check {
             // A template may give it another type.
@@ -224,7 +239,8 @@ impl BodyRules {
 }
 
 impl<'r> Check<'r> {
-    /// Returns the schema that a body with this content type has to fit. `None` if only the content type is checked.
+    /// Returns the schema that a body with this content type has to fit. `None` if only the content
+    /// type is checked.
     fn schema(self, head: &ContentHead) -> Result<Option<SchemaUse<'r>>, BodyFault> {
         let schema = match self {
             Self::Schema(schema) => Some((schema, None)),
@@ -265,8 +281,9 @@ impl<'r> Check<'r> {
 }
 
 impl BodyWork {
-    /// Validates and transforms a small, uncompressed body on the current thread. `None` if the work needs another thread, because the body
-    /// is large or compressed, or a template exceeds its execution budget.
+    /// Validates and transforms a small, uncompressed body on the current thread. `None` if the
+    /// work needs another thread, because the body is large or compressed, or a template exceeds
+    /// its execution budget.
     pub(crate) fn run_quickly(&self) -> Option<Result<WorkedBody, BodyFault>> {
         let is_small = self.body.len() <= QUICK_SIZE_MAX
             && (self.body.is_empty() || !self.rules.head.is_packed());
@@ -454,7 +471,8 @@ impl BodyWork {
         }
     }
 
-    /// Applies one transformation to a body. Returns the new body, with its content type if that is new. `None` if nothing has changed.
+    /// Applies one transformation to a body. Returns the new body, with its content type if that is
+    /// new. `None` if nothing has changed.
     fn change(
         &self,
         step: &BodyStep,
@@ -475,7 +493,8 @@ impl BodyWork {
         let size_max = (GROWTH_MAX * self.rules.size_max()).max(QUICK_SIZE_MAX);
         let (text, content_type) = match step {
             BodyStep::Json(edits) => {
-                // The endpoint could take the other of two members. A caller gets both, unless an edit names them.
+                // The endpoint could take the other of two members. A caller gets both, unless an
+                // edit names them.
                 if !is_empty && matches!(self.rules.side, BodySide::Request { .. }) {
                     content.count_values()?;
                 }

@@ -1,5 +1,5 @@
-//! Streams a response body that is still being fetched to the requests that wait for it. Each request gets the chunks received so far, and
-//! then the rest as they arrive.
+//! Streams a response body that is still being fetched to the requests that wait for it. Each
+//! request gets the chunks received so far, and then the rest as they arrive.
 
 use bytes::Bytes;
 use cluster::lock;
@@ -10,13 +10,14 @@ use tokio::sync::oneshot;
 pub(crate) enum BodyPiece {
     Data(Bytes),
     Trailers(HeaderMap),
-    /// A marker between the chunks of a streamed body. The receiving request drops it to signal that it has read all earlier chunks.
+    /// A marker between the chunks of a streamed body. The receiving request drops it to signal
+    /// that it has read all earlier chunks.
     Mark(oneshot::Sender<()>),
     End,
 }
 
-/// A waiting request that receives a response body while it is being fetched for the cache. If the reader is dropped before the end, that
-/// request's response is aborted.
+/// A waiting request that receives a response body while it is being fetched for the cache. If the
+/// reader is dropped before the end, that request's response is aborted.
 pub(crate) trait BodyReader: Send {
     /// Passes a piece of the body to the reader. Returns whether the reader is still there.
     fn send(&self, piece: BodyPiece) -> bool;
@@ -24,8 +25,8 @@ pub(crate) trait BodyReader: Send {
 
 pub(crate) struct ComingBody {
     pub(crate) length: Option<u64>,
-    /// The body chunks received so far, and the waiting requests that read them. `None` once the upstream fetch has taken over those
-    /// readers.
+    /// The body chunks received so far, and the waiting requests that read them. `None` once the
+    /// upstream fetch has taken over those readers.
     state: Mutex<Option<Begun>>,
 }
 
@@ -53,8 +54,8 @@ impl ComingBody {
         begun.pieces.push(data.clone());
     }
 
-    /// Adds a waiting request as a reader of the body, and sends it the chunks received so far. Returns `false` if the upstream fetch has
-    /// already taken over the readers.
+    /// Adds a waiting request as a reader of the body, and sends it the chunks received so far.
+    /// Returns `false` if the upstream fetch has already taken over the readers.
     pub(crate) fn join(&self, reader: Box<dyn BodyReader>) -> bool {
         let Some(begun) = &mut *self.state() else {
             return false;

@@ -1,5 +1,5 @@
-//! Evaluates conditional and range requests against a complete response: the caller gets all of it, a range, 304 or 416 (RFC 9110,
-//! sections 13 and 14).
+//! Evaluates conditional and range requests against a complete response: the caller gets all of it,
+//! a range, 304 or 416 (RFC 9110, sections 13 and 14).
 
 use super::directives::date;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -60,7 +60,8 @@ impl Conditions {
         self.range.is_some()
     }
 
-    /// Chooses what the caller gets: the whole response, a range, 304 or 416. `length` is the body's, or `None` if no range can be sent.
+    /// Chooses what the caller gets: the whole response, a range, 304 or 416. `length` is the
+    /// body's, or `None` if no range can be sent.
     pub(crate) fn select(
         &self,
         status: StatusCode,
@@ -115,7 +116,8 @@ impl Conditions {
     }
 }
 
-/// Whether a `Range` header counts bytes. Some services count list entries in ranges, and answer each with a whole body.
+/// Whether a `Range` header counts bytes. Some services count list entries in ranges, and answer
+/// each with a whole body.
 pub(crate) fn is_of_bytes(range: &HeaderValue) -> bool {
     range
         .as_bytes()
@@ -138,7 +140,8 @@ fn tags(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     line.split(is_separator).map(<[u8]>::trim_ascii)
 }
 
-/// Resolves a `Range` header against the body's length. `None` for several ranges or an invalid one, which get the whole response.
+/// Resolves a `Range` header against the body's length. `None` for several ranges or an invalid
+/// one, which get the whole response.
 fn part(range: &str, length: usize) -> Option<Selection> {
     let (unit, range) = range.split_once('=')?;
     let (first, last) = range.trim().split_once('-')?;

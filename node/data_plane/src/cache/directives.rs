@@ -9,7 +9,8 @@ use std::{
 pub(crate) const CDN_CACHE_CONTROL: HeaderName = HeaderName::from_static("cdn-cache-control");
 pub(crate) const SURROGATE_CONTROL: HeaderName = HeaderName::from_static("surrogate-control");
 
-/// The largest number of seconds in a cache directive. Larger numbers count as this one (RFC 9111, section 1.2.2).
+/// The largest number of seconds in a cache directive. Larger numbers count as this one (RFC 9111,
+/// section 1.2.2).
 const SECONDS_MAX: u64 = 1 << 31;
 
 /// The cache directives of a response.
@@ -77,7 +78,8 @@ impl ResponseDirectives {
             };
             match &*directive.name {
                 b"no-store" => read.no_store = true,
-                // With the names of headers, these two could be followed for those alone. All of the response is the safe reading.
+                // With the names of headers, these two could be followed for those alone. All of
+                // the response is the safe reading.
                 b"no-cache" => read.no_cache = true,
                 b"private" => read.private = true,
                 b"public" => read.public = true,
@@ -118,8 +120,9 @@ impl Directive<'_> {
         seconds(self.value.as_deref()?)
     }
 
-    /// Whether the cache directive is a valid member of a structured field dictionary, as `CDN-Cache-Control` requires, with an unquoted
-    /// number for `max-age` and `s-maxage`. If not, the header is ignored.
+    /// Whether the cache directive is a valid member of a structured field dictionary, as
+    /// `CDN-Cache-Control` requires, with an unquoted number for `max-age` and `s-maxage`. If not,
+    /// the header is ignored.
     fn is_structured(&self) -> bool {
         let is_key = self.name.first().is_some_and(u8::is_ascii_lowercase)
             && self
@@ -132,7 +135,8 @@ impl Directive<'_> {
     }
 }
 
-/// Returns the directives in all lines of a header such as `Cache-Control`, with their names in lower case.
+/// Returns the directives in all lines of a header such as `Cache-Control`, with their names in
+/// lower case.
 pub(crate) fn directives<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,

@@ -1,5 +1,5 @@
-//! Collapses cache misses: one request fetches a response while others with the same cache key wait. Also remembers for which keys waiting
-//! is of no use.
+//! Collapses cache misses: one request fetches a response while others with the same cache key
+//! wait. Also remembers for which keys waiting is of no use.
 
 use super::{
     coming_body::ComingBody,
@@ -20,22 +20,24 @@ use tokio::sync::watch;
 /// The most cache keys for which the failure of the last upstream fetch is remembered.
 const REMEMBERED_MAX: usize = 8192;
 
-/// After a request has waited this long for a fetch, a second fetch begins. All waiting requests get the first response.
+/// After a request has waited this long for a fetch, a second fetch begins. All waiting requests
+/// get the first response.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 
-/// The key by which concurrent cache misses share one upstream fetch. Requests with credentials may not get what others do, and so wait
-/// separately.
+/// The key by which concurrent cache misses share one upstream fetch. Requests with credentials may
+/// not get what others do, and so wait separately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FetchKey {
     pub(crate) key: CacheKey,
     pub(crate) needs_public: bool,
 }
 
-/// Why the upstream fetch for a cache miss has produced no response that the waiting requests can use.
+/// Why the upstream fetch for a cache miss has produced no response that the waiting requests can
+/// use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FetchFailure {
-    /// The fetched response may not be shared with the waiting requests. Holds the reason if this node fetched the response itself and did
-    /// not cache it at all.
+    /// The fetched response may not be shared with the waiting requests. Holds the reason if this
+    /// node fetched the response itself and did not cache it at all.
     Unstorable(Option<NotStored>),
     /// The service has answered the fetch for a cache miss with an error, or not at all.
     Error,
@@ -44,7 +46,8 @@ pub(crate) enum FetchFailure {
 
 pub(crate) struct Fetches {
     running: Mutex<BTreeMap<CacheKey, RunningFetch>>,
-    /// The last failure of each cache key's upstream fetch, with the time until which it is remembered.
+    /// The last failure of each cache key's upstream fetch, with the time until which it is
+    /// remembered.
     failures: KeyedCache<(FetchFailure, Instant), UnitWeighter>,
 }
 
@@ -55,7 +58,8 @@ struct RunningFetch {
     progress: watch::Sender<FetchProgress>,
 }
 
-/// The state of an upstream fetch, as published to the requests that wait for it: its response, its end, or its failure.
+/// The state of an upstream fetch, as published to the requests that wait for it: its response, its
+/// end, or its failure.
 #[derive(Clone, Default)]
 pub(crate) struct FetchProgress {
     pub(crate) offer: Option<Offer>,
@@ -63,7 +67,8 @@ pub(crate) struct FetchProgress {
     pub(crate) failure: Option<FetchFailure>,
 }
 
-/// A response for the requests that wait for the same upstream fetch after a cache miss. It may never be stored in the cache.
+/// A response for the requests that wait for the same upstream fetch after a cache miss. It may
+/// never be stored in the cache.
 #[derive(Clone)]
 pub(crate) struct Offer {
     pub(crate) response: Arc<StoredResponse>,
@@ -76,14 +81,15 @@ pub(crate) enum Turn {
     Wait(AwaitedFetch),
 }
 
-/// Held by the request that fetches a response for others. Dropping it makes the waiting requests look into the cache again.
+/// Held by the request that fetches a response for others. Dropping it makes the waiting requests
+/// look into the cache again.
 pub(crate) struct FetchLead {
     fetches: Arc<Fetches>,
     key: CacheKey,
     progress: watch::Sender<FetchProgress>,
     pub(crate) began: Instant,
-    /// Whether this is an extra fetch for a cache key whose first fetch has stalled, and has no response to share yet. If it ends, the
-    /// requests keep waiting for the first.
+    /// Whether this is an extra fetch for a cache key whose first fetch has stalled, and has no
+    /// response to share yet. If it ends, the requests keep waiting for the first.
     is_spare: bool,
 }
 
@@ -96,8 +102,8 @@ impl FetchKey {
 }
 
 impl FetchFailure {
-    /// How long this failure of an upstream fetch is remembered for its cache key. Each further failure restarts the time, and a stored
-    /// response ends it.
+    /// How long this failure of an upstream fetch is remembered for its cache key. Each further
+    /// failure restarts the time, and a stored response ends it.
     pub(crate) fn remembered_for(self) -> Duration {
         Duration::from_secs(if matches!(self, Self::Unstorable(_)) {
             120
@@ -117,7 +123,8 @@ impl Default for Fetches {
 }
 
 impl Fetches {
-    /// Joins the running upstream fetch for a cache key, or starts one. A fetch that began before `newer_than` is too old to be joined.
+    /// Joins the running upstream fetch for a cache key, or starts one. A fetch that began before
+    /// `newer_than` is too old to be joined.
     pub(crate) fn join(self: &Arc<Self>, key: FetchKey, newer_than: Instant, now: Instant) -> Turn {
         let mut running = self.running();
         let key = key.number();
@@ -142,8 +149,8 @@ impl Fetches {
         })
     }
 
-    /// Starts an extra upstream fetch for a cache key whose fetch stalls, unless one began recently. The pauses between extra fetches
-    /// double.
+    /// Starts an extra upstream fetch for a cache key whose fetch stalls, unless one began
+    /// recently. The pauses between extra fetches double.
     pub(crate) fn help(self: &Arc<Self>, key: FetchKey, now: Instant) -> Option<FetchLead> {
         let mut running = self.running();
         let key = key.number();
@@ -160,7 +167,8 @@ impl Fetches {
         })
     }
 
-    /// Returns how the last upstream fetch for this cache key failed, if the failure is still remembered.
+    /// Returns how the last upstream fetch for this cache key failed, if the failure is still
+    /// remembered.
     pub(crate) fn last_failure(&self, key: FetchKey, now: Instant) -> Option<FetchFailure> {
         self.failures
             .get(&key.number())
@@ -168,7 +176,8 @@ impl Fetches {
             .map(|(failure, _)| failure)
     }
 
-    /// Remembers how the upstream fetch for a cache key has ended, and tells the requests that wait for it.
+    /// Remembers how the upstream fetch for a cache key has ended, and tells the requests that wait
+    /// for it.
     pub(crate) fn end(
         &self,
         key: FetchKey,
@@ -197,15 +206,17 @@ impl Fetches {
 }
 
 impl FetchLead {
-    /// Offers a response to the requests that wait for this fetch. The fetch repeats the offer with each chunk of the body, so a body that
-    /// stalls is not offered again and no further request gets stuck with it.
+    /// Offers a response to the requests that wait for this fetch. The fetch repeats the offer with
+    /// each chunk of the body, so a body that stalls is not offered again and no further request
+    /// gets stuck with it.
     pub(crate) fn offer(&mut self, offer: Offer) {
         self.is_spare = false;
         self.progress
             .send_modify(|progress| progress.offer = Some(offer));
     }
 
-    /// Notes that the request to the endpoint begins now. The time until now was spent waiting for the region's cache tier.
+    /// Notes that the request to the endpoint begins now. The time until now was spent waiting for
+    /// the region's cache tier.
     pub(crate) fn begin_fetch(&self, now: Instant) {
         self.fetches
             .running()
@@ -233,7 +244,8 @@ impl Drop for FetchLead {
 }
 
 impl AwaitedFetch {
-    /// Waits until the upstream fetch that this request has joined offers a response or ends, and returns its new state.
+    /// Waits until the upstream fetch that this request has joined offers a response or ends, and
+    /// returns its new state.
     pub(crate) async fn next(&mut self) -> FetchProgress {
         let is_over = self.0.changed().await.is_err();
         let progress = self.0.borrow_and_update().clone();

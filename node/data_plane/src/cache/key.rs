@@ -1,4 +1,5 @@
-//! Keys of stored responses: hashes that the nodes of a cluster agree on, and that a caller can neither predict nor make collide.
+//! Keys of stored responses: hashes that the nodes of a cluster agree on, and that a caller can
+//! neither predict nor make collide.
 
 use aws_lc_rs::hmac;
 use cluster::{
@@ -47,9 +48,9 @@ impl CacheSecret {
         }
     }
 
-    /// Returns this cache secret with the hash key for load balancer cookies derived from the persistent secret `stored`, for a node
-    /// without a cluster. The cookies have to stay valid after a restart. Cache keys must not, because the node does not remember its
-    /// purges.
+    /// Returns this cache secret with the hash key for load balancer cookies derived from the
+    /// persistent secret `stored`, for a node without a cluster. The cookies have to stay valid
+    /// after a restart. Cache keys must not, because the node does not remember its purges.
     pub fn with_cookies_from(&self, stored: &[u8]) -> Self {
         Self {
             cookies: Self::derive(stored).hash,

@@ -1,4 +1,5 @@
-//! Counts the bytes of bodies that have left the cache but are still held by responses to slow readers.
+//! Counts the bytes of bodies that have left the cache but are still held by responses to slow
+//! readers.
 
 use bytes::Bytes;
 use std::{
@@ -12,8 +13,8 @@ use std::{
 #[derive(Clone, Default)]
 pub(crate) struct LentBytes(Arc<AtomicUsize>);
 
-/// A body that the cache holds. Once the last clone is dropped, its bytes count as lent (in use outside the cache) until all copies of its
-/// `Bytes` are dropped.
+/// A body that the cache holds. Once the last clone is dropped, its bytes count as lent (in use
+/// outside the cache) until all copies of its `Bytes` are dropped.
 #[derive(Clone)]
 pub struct KeptBytes(Arc<Keeper>);
 
@@ -42,14 +43,16 @@ impl LentBytes {
         }))
     }
 
-    /// Returns a copy of the bytes that counts as lent, that is, as in use outside the cache, until it is dropped.
+    /// Returns a copy of the bytes that counts as lent, that is, as in use outside the cache, until
+    /// it is dropped.
     pub(crate) fn lend(&self, bytes: &[u8]) -> Bytes {
         Bytes::clone(&self.keep(bytes.into()))
     }
 }
 
 impl KeptBytes {
-    /// The memory overhead, in bytes, of each cached body for tracking whether responses still hold it after it has left the cache.
+    /// The memory overhead, in bytes, of each cached body for tracking whether responses still hold
+    /// it after it has left the cache.
     pub(super) const OVERHEAD: usize = 112;
 }
 
@@ -67,8 +70,9 @@ impl Drop for Keeper {
     }
 }
 
-/// When a body's bytes are freed, subtracts them from the count of bytes that responses still hold after eviction from the cache. They were
-/// added when the cache's handle, the `Keeper`, was dropped, which always happens first.
+/// When a body's bytes are freed, subtracts them from the count of bytes that responses still hold
+/// after eviction from the cache. They were added when the cache's handle, the `Keeper`, was
+/// dropped, which always happens first.
 impl Drop for Owner {
     fn drop(&mut self) {
         self.lent.0.fetch_sub(self.bytes.len(), Relaxed);

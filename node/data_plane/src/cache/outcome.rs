@@ -1,4 +1,5 @@
-//! What the cache did with a request, and why it did not store a response, as reported in logs, metrics and `Cache-Status`.
+//! What the cache did with a request, and why it did not store a response, as reported in logs,
+//! metrics and `Cache-Status`.
 
 use strum::{EnumString, IntoStaticStr, VariantNames};
 
@@ -13,7 +14,8 @@ pub(crate) struct CacheOutcome {
     pub(crate) ttl: Option<i64>,
 }
 
-/// Why a request was forwarded to the endpoint, as `Cache-Status` reports it (RFC 9211, section 2.2).
+/// Why a request was forwarded to the endpoint, as `Cache-Status` reports it (RFC 9211, section
+/// 2.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
 pub(crate) enum ForwardReason {

@@ -1,8 +1,10 @@
 //! Remembers when tags were purged, in fixed memory and without an index of responses.
 //!
-//! A tag's hash chooses a bucket, which keeps the times of its latest purges, each with a few more bits of the hash. A response counts as
-//! purged if one of its tags has a time that is not before its fetch began, so a purge also holds for a fetch that is under way. A full
-//! bucket forgets its oldest purge, which then counts for all tags of the bucket: that causes misses, never old answers.
+//! A tag's hash chooses a bucket, which keeps the times of its latest purges, each with a few more
+//! bits of the hash. A response counts as purged if one of its tags has a time that is not before
+//! its fetch began, so a purge also holds for a fetch that is under way. A full bucket forgets its
+//! oldest purge, which then counts for all tags of the bucket: that causes misses, never old
+//! answers.
 
 use super::tags::Tag;
 use cluster::purges::Purge;
@@ -14,22 +16,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Bits of the bucket index in the table of cache purge times (8 MiB), which is allocated when first needed.
+/// Bits of the bucket index in the table of cache purge times (8 MiB), which is allocated when
+/// first needed.
 const HARD_BITS: u32 = 16;
-/// Bits of the bucket index in the table of soft purges (1 MiB), which only make responses stale. It is allocated when first needed.
+/// Bits of the bucket index in the table of soft purges (1 MiB), which only make responses stale.
+/// It is allocated when first needed.
 const SOFT_BITS: u32 = 13;
 
-/// How many bits of a slot in the table of purge times identify the cache tag within its bucket. The other bits hold the time of the purge,
-/// and have a range of eight years.
+/// How many bits of a slot in the table of purge times identify the cache tag within its bucket.
+/// The other bits hold the time of the purge, and have a range of eight years.
 const MARK_BITS: u32 = 16;
 const TIME_MAX: u64 = u64::MAX >> MARK_BITS;
 
-/// The number of cache tags of a typical response, used to estimate how many responses are purged by hash collisions.
+/// The number of cache tags of a typical response, used to estimate how many responses are purged
+/// by hash collisions.
 const USUAL_TAGS: i32 = 4;
 
 pub(super) struct PurgeTimes {
-    /// When the node started. Purge times are stored as microseconds since then, plus 1. Earlier purges are unknown, so all cache tags
-    /// count as purged at the start.
+    /// When the node started. Purge times are stored as microseconds since then, plus 1. Earlier
+    /// purges are unknown, so all cache tags count as purged at the start.
     start: Instant,
     hard: TimeTable,
     soft: TimeTable,
@@ -37,7 +42,8 @@ pub(super) struct PurgeTimes {
 
 struct TimeTable {
     bits: u32,
-    /// The multiplier of the hash. It is odd and random, so that callers cannot choose URLs that collide with a given tag.
+    /// The multiplier of the hash. It is odd and random, so that callers cannot choose URLs that
+    /// collide with a given tag.
     factor: u64,
     buckets: OnceLock<Box<[Bucket]>>,
     all: AtomicU64,
@@ -48,7 +54,8 @@ struct TimeTable {
 #[repr(align(64))]
 struct Bucket {
     slots: [AtomicU64; 15],
-    /// The time of the latest purge that was evicted from this bucket. All tags of the bucket count as purged at that time.
+    /// The time of the latest purge that was evicted from this bucket. All tags of the bucket count
+    /// as purged at that time.
     forgotten: AtomicU64,
 }
 
@@ -86,7 +93,8 @@ impl PurgeTimes {
         since < self.start || self.hard.last_since(tags, self.time(since)).is_some()
     }
 
-    /// When one of the cache tags was last purged softly (marked stale), unless that was before this time.
+    /// When one of the cache tags was last purged softly (marked stale), unless that was before
+    /// this time.
     #[inline]
     pub(super) fn softly_purged(&self, tags: &[Tag], since: Instant) -> Option<Instant> {
         self.soft
@@ -185,7 +193,8 @@ impl TimeTable {
             .filter(|time| *time >= since)
     }
 
-    /// Returns the index of a cache tag's bucket in the table of purge times, and the bits that identify the tag within the bucket.
+    /// Returns the index of a cache tag's bucket in the table of purge times, and the bits that
+    /// identify the tag within the bucket.
     fn place(&self, tag: Tag) -> (usize, u16) {
         let hash = tag.0.wrapping_mul(self.factor) >> (64 - self.bits - MARK_BITS);
         ((hash >> MARK_BITS) as usize, hash as u16)

@@ -1,5 +1,5 @@
-//! Schedules repeated cache purges for a write request that got no response. The endpoint may still carry out the write later, and by then
-//! a read may have cached the old response again.
+//! Schedules repeated cache purges for a write request that got no response. The endpoint may still
+//! carry out the write later, and by then a read may have cached the old response again.
 
 use super::tags::Tag;
 use cluster::purges::Purge;
@@ -8,14 +8,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The delay from a write request that got no response to the first repeat of its cache purge. It doubles for each further repeat.
+/// The delay from a write request that got no response to the first repeat of its cache purge. It
+/// doubles for each further repeat.
 pub(super) const FIRST_AFTER: Duration = Duration::from_millis(250);
 const LAST_AFTER: Duration = Duration::from_secs(64);
 
-/// The most cache tags that are purged repeatedly after a write request got no response. Further tags are purged only once.
+/// The most cache tags that are purged repeatedly after a write request got no response. Further
+/// tags are purged only once.
 const TAGS_MAX: usize = 4096;
 
-/// For each cache tag, the time at which the write request ended, and the delay from then until the tag's next purge.
+/// For each cache tag, the time at which the write request ended, and the delay from then until the
+/// tag's next purge.
 #[derive(Default)]
 pub(super) struct RepeatedPurges(BTreeMap<Tag, (Instant, Duration)>);
 

@@ -1,7 +1,8 @@
-//! The in-memory store of the response cache: which item is stored under which key, and how much memory the items may use.
+//! The in-memory store of the response cache: which item is stored under which key, and how much
+//! memory the items may use.
 //!
-//! quick_cache evicts items that were requested once before items that are requested often, so a flood of unique URLs or variants does not
-//! evict popular responses.
+//! quick_cache evicts items that were requested once before items that are requested often, so a
+//! flood of unique URLs or variants does not evict popular responses.
 
 use super::{
     key::CacheKey,
@@ -24,21 +25,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most shards of the response cache's store. The number does not depend on the machine, so that simulations run the same everywhere.
+/// The most shards of the response cache's store. The number does not depend on the machine, so
+/// that simulations run the same everywhere.
 const SHARDS_MAX: u64 = 4;
 
-/// The share of a response cache shard for items that were requested more than once. An item that does not fit into the rest evicts some of
-/// those.
+/// The share of a response cache shard for items that were requested more than once. An item that
+/// does not fit into the rest evicts some of those.
 const HOT_SHARE: f64 = 0.8;
 
-/// The bytes that quick_cache needs for an item and for remembering an evicted one, spare capacity included.
+/// The bytes that quick_cache needs for an item and for remembering an evicted one, spare capacity
+/// included.
 const ITEM_OVERHEAD: usize = 320;
 
-/// The typical size of an item in bytes, used to estimate how many evicted keys quick_cache remembers.
+/// The typical size of an item in bytes, used to estimate how many evicted keys quick_cache
+/// remembers.
 const USUAL_ITEM: usize = 4096;
 
-/// The largest cached body, in bytes, that counts as small. It fits into a socket's send buffer at once, so a slow caller cannot keep it in
-/// memory after its eviction.
+/// The largest cached body, in bytes, that counts as small. It fits into a socket's send buffer at
+/// once, so a slow caller cannot keep it in memory after its eviction.
 const SMALL_BODY_MAX: usize = 16 << 10;
 
 /// How long the cache stays at a quarter of its size after the node was short of memory.
@@ -52,17 +56,19 @@ pub struct Store {
     sizing: Mutex<Sizing>,
     memory: AtomicUsize,
     body_max: AtomicUsize,
-    /// The bytes reserved for response bodies that are still being fetched. They may take an eighth of the cache's memory.
+    /// The bytes reserved for response bodies that are still being fetched. They may take an eighth
+    /// of the cache's memory.
     reserved: Arc<AtomicUsize>,
-    /// The bytes of evicted bodies that are still being sent to slow callers. They take up to half of the memory for cache entries; beyond
-    /// that, only small bodies are stored.
+    /// The bytes of evicted bodies that are still being sent to slow callers. They take up to half
+    /// of the memory for cache entries; beyond that, only small bodies are stored.
     pub(crate) lent: LentBytes,
 }
 
 #[derive(Clone)]
 pub enum Item {
     Response(Arc<StoredResponse>),
-    /// The names in the `Vary` header of a URL's responses. These are stored under keys that include those request headers.
+    /// The names in the `Vary` header of a URL's responses. These are stored under keys that
+    /// include those request headers.
     Varies(Arc<[HeaderName]>),
     /// A compressed form of a cached response body, and the cache tag of its route.
     Compressed(KeptBytes, Tag),
@@ -74,7 +80,8 @@ struct Sizing {
     shrunk_until: Option<Instant>,
 }
 
-/// A share of the cache's memory, reserved for a response body that is being fetched. Dropping it releases the share.
+/// A share of the cache's memory, reserved for a response body that is being fetched. Dropping it
+/// releases the share.
 pub(crate) struct Reservation {
     reserved: Arc<AtomicUsize>,
     bytes: usize,
@@ -108,7 +115,8 @@ impl Store {
         self.resize(|sizing| sizing.config = config.clone());
     }
 
-    /// Resizes the store for the node's memory limit, and shrinks it for a while if the node is near that limit.
+    /// Resizes the store for the node's memory limit, and shrinks it for a while if the node is
+    /// near that limit.
     pub(crate) fn set_node_memory(&self, bound: Option<u64>, is_short: bool, now: Instant) {
         self.resize(|sizing| {
             sizing.node_bound = bound;
@@ -133,14 +141,16 @@ impl Store {
         self.fit_items();
     }
 
-    /// Returns the bytes available for cache entries. The rest of the cache's memory is for bodies that are being fetched, and for memory
-    /// that the allocator retains after evictions: a proportional share, and some pages for each worker.
+    /// Returns the bytes available for cache entries. The rest of the cache's memory is for bodies
+    /// that are being fetched, and for memory that the allocator retains after evictions: a
+    /// proportional share, and some pages for each worker.
     fn room_for_items(&self) -> usize {
         let memory = self.memory();
         memory / 4 * 3 - (memory / 4).min(16 << 20)
     }
 
-    /// Sets the cache's capacity, in steps of a sixteenth, so that it leaves room for bodies that are still in use outside the cache.
+    /// Sets the cache's capacity, in steps of a sixteenth, so that it leaves room for bodies that
+    /// are still in use outside the cache.
     fn fit_items(&self) {
         let room = self.room_for_items();
         let step = (self.room_for_items() / 16).max(1);
@@ -150,8 +160,8 @@ impl Store {
         }
     }
 
-    /// Whether a body of this length may be cached now. Only small bodies may while too many bytes of evicted bodies are still being sent
-    /// to slow callers.
+    /// Whether a body of this length may be cached now. Only small bodies may while too many bytes
+    /// of evicted bodies are still being sent to slow callers.
     pub(crate) fn may_keep(&self, length: usize) -> bool {
         length <= SMALL_BODY_MAX || self.lent.count() <= self.room_for_items() / 2
     }
@@ -204,8 +214,8 @@ impl Store {
         );
     }
 
-    /// Removes the responses that `is_kept` refuses, with their compressed bodies and `Varies` items. Holds no lock for long, so that
-    /// requests do not wait.
+    /// Removes the responses that `is_kept` refuses, with their compressed bodies and `Varies`
+    /// items. Holds no lock for long, so that requests do not wait.
     pub(crate) fn retain(&self, is_kept: impl Fn(&Arc<StoredResponse>) -> bool) {
         let mut bodies = BTreeSet::new();
         let mut urls = BTreeSet::new();
@@ -247,8 +257,8 @@ impl Store {
 }
 
 impl Reservation {
-    /// Grows the memory reserved for a body that is being fetched to `bytes`. Returns `false` if all fetches together would exceed their
-    /// limit.
+    /// Grows the memory reserved for a body that is being fetched to `bytes`. Returns `false` if
+    /// all fetches together would exceed their limit.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
         let has_room = self

@@ -12,13 +12,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The spare capacity in the header map of a response from the cache, for the headers that are added before it is sent to the caller.
+/// The spare capacity in the header map of a response from the cache, for the headers that are
+/// added before it is sent to the caller.
 const ADDED_MAX: usize = 6;
 
-/// A response in the cache. Its content never changes: a validation makes a new one with the same body.
+/// A response in the cache. Its content never changes: a validation makes a new one with the same
+/// body.
 pub struct StoredResponse {
-    /// The cache key of the URL. `variant` is the key of this response among the URL's `Vary` variants. The two are equal if `vary` is
-    /// empty.
+    /// The cache key of the URL. `variant` is the key of this response among the URL's `Vary`
+    /// variants. The two are equal if `vary` is empty.
     pub(crate) key: CacheKey,
     pub(crate) variant: CacheKey,
     pub(crate) vary: Arc<[HeaderName]>,
@@ -32,11 +34,13 @@ pub struct StoredResponse {
     /// When the head of the response arrived.
     pub(crate) received: Instant,
     pub(crate) freshness: Freshness,
-    /// For how many microseconds after the beginning of its fetch (`began`) the cached response is known not to have been purged.
+    /// For how many microseconds after the beginning of its fetch (`began`) the cached response is
+    /// known not to have been purged.
     pub(crate) unpurged_for: AtomicU64,
 }
 
-/// The headers of a stored response, copied into one block. Received headers would keep their connection's buffer alive.
+/// The headers of a stored response, copied into one block. Received headers would keep their
+/// connection's buffer alive.
 pub(crate) struct StoredHead {
     /// The names and values of the headers, alternating, each followed by a line feed.
     pub(super) block: Bytes,
@@ -93,7 +97,8 @@ impl StoredHead {
         headers
     }
 
-    /// Returns the stored headers updated by those of a 304 (RFC 9111, section 3.2), except those that describe the stored bytes.
+    /// Returns the stored headers updated by those of a 304 (RFC 9111, section 3.2), except those
+    /// that describe the stored bytes.
     pub(crate) fn updated_by(&self, newer: &HeaderMap) -> HeaderMap {
         let mut headers = self.to_headers();
         let newer = || {
@@ -148,7 +153,8 @@ impl StoredResponse {
     }
 }
 
-/// Returns the size that the allocator uses for `bytes`: it has four size classes between two powers of two.
+/// Returns the size that the allocator uses for `bytes`: it has four size classes between two
+/// powers of two.
 pub(super) fn allocated(bytes: usize) -> usize {
     bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
 }

@@ -1,4 +1,5 @@
-//! Decides whether a response may be stored, and for how long it is fresh (RFC 9111, sections 3 and 4.2).
+//! Decides whether a response may be stored, and for how long it is fresh (RFC 9111, sections 3 and
+//! 4.2).
 
 use super::{
     directives::{self, ResponseDirectives, SURROGATE_CONTROL},
@@ -8,14 +9,16 @@ use config::{CachePolicy, CacheSharing};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use std::time::{Duration, SystemTime};
 
-/// The longest heuristic freshness lifetime. A response that has `Last-Modified` but no explicit lifetime is fresh for a tenth of the time
-/// since then (RFC 9111, section 4.2.2), up to this limit.
+/// The longest heuristic freshness lifetime. A response that has `Last-Modified` but no explicit
+/// lifetime is fresh for a tenth of the time since then (RFC 9111, section 4.2.2), up to this
+/// limit.
 const HEURISTIC_MAX: Duration = Duration::from_secs(60);
 
 /// Statuses that may be stored without a lifetime of their own (RFC 9110, section 15.1).
 const STORED_BY_DEFAULT: [u16; 11] = [200, 203, 204, 300, 301, 308, 404, 405, 410, 414, 501];
 
-/// Statuses that are never stored, because they depend on a part of the request that is not in the cache key.
+/// Statuses that are never stored, because they depend on a part of the request that is not in the
+/// cache key.
 const NEVER_STORED: [u16; 6] = [408, 412, 416, 417, 429, 431];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -35,7 +38,8 @@ pub(crate) struct Freshness {
 #[derive(Clone, Copy)]
 pub(crate) struct StoringTerms<'a> {
     pub(crate) policy: &'a CachePolicy,
-    /// Whether the request has a credential that is not in the cache key, and the route does not explicitly share responses.
+    /// Whether the request has a credential that is not in the cache key, and the route does not
+    /// explicitly share responses.
     pub(crate) needs_public: bool,
     /// The time from the beginning of the fetch to the head of the response.
     pub(crate) delay: Duration,
@@ -43,7 +47,8 @@ pub(crate) struct StoringTerms<'a> {
 }
 
 impl Freshness {
-    /// Whether the response has to be validated for each request, so that no request gains by waiting for another.
+    /// Whether the response has to be validated for each request, so that no request gains by
+    /// waiting for another.
     pub(crate) fn is_never_fresh(&self) -> bool {
         self.initial_age >= self.lifetime
     }
@@ -63,7 +68,8 @@ pub(crate) fn judge(
     if terms.needs_public && !is_public {
         return Err(NotStored::Credentials);
     }
-    // The time on the way counts only if the response comes from another cache: an endpoint makes it just before it sends it.
+    // The time on the way counts only if the response comes from another cache: an endpoint makes
+    // it just before it sends it.
     let mut initial_age = directives::age(headers).map_or(Duration::ZERO, |age| age + terms.delay);
     let date = headers
         .get(header::DATE)
@@ -89,7 +95,8 @@ pub(crate) fn judge(
         return Err(NotStored::Status);
     };
     let forbids_stale = said.must_revalidate || said.no_cache;
-    // `s-maxage` forbids stale responses, too, but beside it an endpoint may allow them (section 4.2.4).
+    // `s-maxage` forbids stale responses, too, but beside it an endpoint may allow them (section
+    // 4.2.4).
     let must_revalidate = forbids_stale || said.s_maxage.is_some();
     let stale = |own: Option<Duration>, of_route| match own {
         Some(own) if !forbids_stale => own,

@@ -1,4 +1,5 @@
-//! Cache tags, by which responses are purged. URLs and routes also have tags. A tag is a hash, which is the same on every node.
+//! Cache tags, by which responses are purged. URLs and routes also have tags. A tag is a hash,
+//! which is the same on every node.
 
 use super::key::KeyWriter;
 use crate::protocol::request_target;
@@ -9,11 +10,13 @@ use std::borrow::Cow;
 /// The most cache tags that an endpoint may give a response.
 const ENDPOINT_TAGS_MAX: usize = 256;
 
-/// The most cache tags that a response can have: those from its endpoint and as many from its route. Each has four forms: plain, and
-/// narrowed to the host, the configuration document, or both.
+/// The most cache tags that a response can have: those from its endpoint and as many from its
+/// route. Each has four forms: plain, and narrowed to the host, the configuration document, or
+/// both.
 pub(crate) const TAGS_MAX: usize = 8 * ENDPOINT_TAGS_MAX;
 
-/// The response headers that list cache tags: that of RFC 9875, and those that Fastly and Cloudflare read.
+/// The response headers that list cache tags: that of RFC 9875, and those that Fastly and
+/// Cloudflare read.
 const TAG_HEADERS: [HeaderName; 3] = [
     HeaderName::from_static("cache-groups"),
     HeaderName::from_static("surrogate-key"),
@@ -21,8 +24,8 @@ const TAG_HEADERS: [HeaderName; 3] = [
 ];
 const INVALIDATION: HeaderName = HeaderName::from_static("cache-group-invalidation");
 
-/// A cache tag: the hash of a name, URL or route by which cached responses are purged. Its lowest bit is always 0, as it is when the tag is
-/// part of a [`Purge`].
+/// A cache tag: the hash of a name, URL or route by which cached responses are purged. Its lowest
+/// bit is always 0, as it is when the tag is part of a [`Purge`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Tag(pub(crate) u64);
 
@@ -30,12 +33,14 @@ impl Tag {
     /// The cache tag that every response has, so that purging it purges the whole cache.
     pub const ALL: Self = Self(0);
 
-    /// Returns the cache tag with this name. Percent escapes are decoded, because a path capture has them as the caller wrote them.
+    /// Returns the cache tag with this name. Percent escapes are decoded, because a path capture
+    /// has them as the caller wrote them.
     pub fn named(name: impl AsRef<[u8]>) -> Self {
         Self::of(&[b"tag", &config::percent::decode(name.as_ref())])
     }
 
-    /// Returns this named cache tag narrowed to the responses of one host, of one configuration document, or of both.
+    /// Returns this named cache tag narrowed to the responses of one host, of one configuration
+    /// document, or of both.
     pub fn within(self, host: Option<&str>, document: Option<&str>) -> Self {
         if host.is_none() && document.is_none() {
             return self;
@@ -44,7 +49,8 @@ impl Tag {
         Self::of(&[b"within", &self.0.to_le_bytes(), host, document])
     }
 
-    /// Returns all forms of a named purge tag that a response gets: plain, and narrowed to its host, its configuration document, or both.
+    /// Returns all forms of a named purge tag that a response gets: plain, and narrowed to its
+    /// host, its configuration document, or both.
     pub(crate) fn forms(self, host: &str, document: Option<&str>) -> impl Iterator<Item = Self> {
         let documents = [None].into_iter().chain(document.map(Some));
         documents
@@ -60,8 +66,8 @@ impl Tag {
         Self::of(&[b"path", host.as_bytes(), path.as_bytes()])
     }
 
-    /// Returns the cache tag that purges a URL. `query` is `None` for responses that several queries lead to, because their route changes
-    /// the query.
+    /// Returns the cache tag that purges a URL. `query` is `None` for responses that several
+    /// queries lead to, because their route changes the query.
     fn url(host: &str, path: &str, query: Option<&str>) -> Self {
         let is_exact = [u8::from(query.is_some())];
         Self::of(&[
@@ -73,7 +79,8 @@ impl Tag {
         ])
     }
 
-    /// Returns the cache tags by which a response can be purged by its path or URL. `query` is `None` if the route changes it.
+    /// Returns the cache tags by which a response can be purged by its path or URL. `query` is
+    /// `None` if the route changes it.
     pub(crate) fn of_request<'a>(
         hosts: impl Iterator<Item = &'a str>,
         path: &'a str,
@@ -91,7 +98,8 @@ impl Tag {
             .flatten()
     }
 
-    /// Returns the tags to purge for a URL, or for a path on all hosts. A URL without a query stands for its path with any query.
+    /// Returns the tags to purge for a URL, or for a path on all hosts. A URL without a query
+    /// stands for its path with any query.
     pub fn of_written_url(written: &str) -> Result<Vec<Self>, &'static str> {
         const EXPECTED: &str = "write https://host/path, or /path for all hosts";
         let written = written.split('#').next().unwrap_or_default();
@@ -154,13 +162,14 @@ pub(crate) fn of_response(headers: &HeaderMap) -> Option<Vec<Tag>> {
     (tags.len() <= ENDPOINT_TAGS_MAX).then_some(tags)
 }
 
-/// The cache tags that an endpoint purges with its response to a write request. Only the size limit of the response head limits their
-/// number.
+/// The cache tags that an endpoint purges with its response to a write request. Only the size limit
+/// of the response head limits their number.
 pub(crate) fn invalidated_by(headers: &HeaderMap) -> impl Iterator<Item = Tag> {
     listed(headers, &const { INVALIDATION })
 }
 
-/// Returns the cache tags that a header names. Names are separated by commas or spaces, and may be quoted.
+/// Returns the cache tags that a header names. Names are separated by commas or spaces, and may be
+/// quoted.
 fn listed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = Tag> + use<'a> {
     headers
         .get_all(name)

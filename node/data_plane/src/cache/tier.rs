@@ -1,9 +1,11 @@
-//! Defines the lookup in the region's shared cache tier that precedes a fetch from an endpoint, and the wire format of shared responses.
-//! The tier is either the other nodes (`membership/cluster_node/cache_tier.rs`) or Redis (`outbound/redis/responses.rs`).
+//! Defines the lookup in the region's shared cache tier that precedes a fetch from an endpoint, and
+//! the wire format of shared responses. The tier is either the other nodes
+//! (`membership/cluster_node/cache_tier.rs`) or Redis (`outbound/redis/responses.rs`).
 //!
-//! A response is sent with the time elapsed since its fetch began, which the receiver subtracts from the time of its lookup. So no clocks
-//! are compared, the receiver never considers a response newer than it is, and a node that has applied a purge rejects a stale copy from a
-//! node that has not.
+//! A response is sent with the time elapsed since its fetch began, which the receiver subtracts
+//! from the time of its lookup. So no clocks are compared, the receiver never considers a response
+//! newer than it is, and a node that has applied a purge rejects a stale copy from a node that has
+//! not.
 
 use super::{
     ResponseCache,
@@ -27,24 +29,29 @@ use std::{
 #[derive(Clone, Copy)]
 pub(crate) struct TierQuestion {
     pub(crate) key: FetchKey,
-    /// The cache key of the URL. It decides the owner node, so that all variants of a URL are at the node that has the first.
+    /// The cache key of the URL. It decides the owner node, so that all variants of a URL are at
+    /// the node that has the first.
     pub(crate) url_key: CacheKey,
     /// The earliest time at which the fetch of an acceptable cached response may have begun.
     pub(crate) newer_than: Instant,
-    /// How long the node waits for any answer from the region's shared cache (other nodes or Redis).
+    /// How long the node waits for any answer from the region's shared cache (other nodes or
+    /// Redis).
     pub(crate) wait: Duration,
     /// How long fetching the response may take, whether this node or another one fetches it.
     pub(crate) fetch_time: Duration,
 }
 
 pub(crate) enum TierAnswer {
-    /// The region's shared cache has no response, so the node fetches one from the endpoint for itself.
+    /// The region's shared cache has no response, so the node fetches one from the endpoint for
+    /// itself.
     Nothing,
-    /// The region's shared cache has not answered in time, so the node fetches the response from the endpoint for itself.
+    /// The region's shared cache has not answered in time, so the node fetches the response from
+    /// the endpoint for itself.
     Failed,
     Unstorable,
     Found(SharedItem),
-    /// The node is to fetch the response from the endpoint for the region's shared cache. Dropping the lease lets another node do that.
+    /// The node is to fetch the response from the endpoint for the region's shared cache. Dropping
+    /// the lease lets another node do that.
     Fetch(Box<dyn TierLease>),
 }
 
@@ -110,8 +117,8 @@ impl SharedItem {
         message.encode_to_vec().into()
     }
 
-    /// Decodes a response, or a URL's `Vary` header names, from the region's shared cache. `began` must not be later than the beginning of
-    /// the item's fetch from the endpoint.
+    /// Decodes a response, or a URL's `Vary` header names, from the region's shared cache. `began`
+    /// must not be later than the beginning of the item's fetch from the endpoint.
     pub(crate) fn decode(bytes: Bytes, began: Instant, cache: &ResponseCache) -> Option<Self> {
         let message = SharedResponse::decode(bytes).ok()?;
         if message.vary.len() > vary::NAMES_MAX || message.tags.len() > TAGS_MAX {

@@ -1,4 +1,5 @@
-//! Implements `Vary`: finds the request headers on which a URL's responses depend, and selects a request's variant (RFC 9111, section 4.1).
+//! Implements `Vary`: finds the request headers on which a URL's responses depend, and selects a
+//! request's variant (RFC 9111, section 4.1).
 
 use super::key::{CacheKey, KeyWriter};
 use http::{HeaderMap, HeaderName, header};
@@ -6,7 +7,8 @@ use smallvec::SmallVec;
 
 pub(super) const NAMES_MAX: usize = 32;
 
-/// Returns the sorted names of the headers that a response varies by. `None` for `Vary: *` or too many names.
+/// Returns the sorted names of the headers that a response varies by. `None` for `Vary: *` or too
+/// many names.
 pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
     let listed = response.get_all(header::VARY).into_iter().flat_map(|line| {
         line.as_bytes()
@@ -34,7 +36,8 @@ pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
     (names.len() <= NAMES_MAX).then_some(names)
 }
 
-/// Returns the cache key of the variant that a request selects by its values of the `Vary` headers in `names`.
+/// Returns the cache key of the variant that a request selects by its values of the `Vary` headers
+/// in `names`.
 pub(crate) fn variant(
     mut writer: KeyWriter,
     key: CacheKey,

@@ -1,4 +1,5 @@
-//! Prepares an accepted connection: reads its PROXY header, does the TLS handshake, and finds out which protocol it speaks.
+//! Prepares an accepted connection: reads its PROXY header, does the TLS handshake, and finds out
+//! which protocol it speaks.
 
 use super::{
     FIRST_BYTE_WAIT,
@@ -85,8 +86,8 @@ impl AcceptedConnection {
         }
     }
 
-    /// Serves one request in a spare connection slot of an overloaded node. Ends when the slot is `lost`, unless the request is in
-    /// progress.
+    /// Serves one request in a spare connection slot of an overloaded node. Ends when the slot is
+    /// `lost`, unless the request is in progress.
     pub(super) async fn serve_once(self, stream: BoxStream, mut lost: oneshot::Receiver<()>) {
         let live = self.listener.clone();
         let prepared = tokio::select! {
@@ -122,8 +123,9 @@ impl AcceptedConnection {
         count_end(ended, &caller, h2);
     }
 
-    /// Sets up an accepted connection: reads any PROXY header, does any TLS handshake, and detects the HTTP version. Returns `None` if the
-    /// caller closed the connection without sending a request.
+    /// Sets up an accepted connection: reads any PROXY header, does any TLS handshake, and detects
+    /// the HTTP version. Returns `None` if the caller closed the connection without sending a
+    /// request.
     async fn prepare(
         mut self,
         mut stream: BoxStream,
@@ -170,7 +172,8 @@ impl AcceptedConnection {
         if let Some(server) = &settings.tls {
             let rewound: BoxStream =
                 Box::new(PrefixedStream::new(std::mem::take(&mut head), stream));
-            // Health checks of load balancers connect and close. Some callers that distrust the certificate close, too, but after their hello.
+            // Health checks of load balancers connect and close. Some callers that distrust the
+            // certificate close, too, but after their hello.
             let mut has_begun = false;
             let accepting = async {
                 let hello = LazyConfigAcceptor::new(Acceptor::default(), rewound).await?;
@@ -337,7 +340,8 @@ fn count_end(ended: Result<(), ConnectionEnd>, caller: &ConnectionContext, h2: b
     }
 }
 
-/// The log entry for an HTTP/2 connection that was closed because of what its caller sent. HTTP/1 answers such errors with a response.
+/// The log entry for an HTTP/2 connection that was closed because of what its caller sent. HTTP/1
+/// answers such errors with a response.
 fn unreadable_cause(ended: ConnectionEnd, timer: &ConnectionTimer) -> Option<UnreadableCause> {
     let (code, reason) = match ended {
         ConnectionEnd::Malformed => (ErrorCode::MalformedRequest, "what was sent is not HTTP/2"),

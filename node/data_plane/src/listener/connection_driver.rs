@@ -1,5 +1,5 @@
-//! Polls a connection until it ends, applies its timeouts, tells it when the node is draining, and ends it if it holds memory that the
-//! node needs.
+//! Polls a connection until it ends, applies its timeouts, tells it when the node is draining, and
+//! ends it if it holds memory that the node needs.
 
 use super::FIRST_BYTE_WAIT;
 use crate::{
@@ -21,27 +21,30 @@ use tokio::time::{Instant, Sleep};
 /// How long an idle connection may take to close.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a connection may wait for its caller while memory pressure makes the node refuse requests of normal importance.
+/// How long a connection may wait for its caller while memory pressure makes the node refuse
+/// requests of normal importance.
 const WAIT_UNDER_PRESSURE: Duration = Duration::from_secs(2);
 
 /// How long one response of HTTP/2 may wait for its caller while the node is out of memory.
 const WAIT_WITHOUT_MEMORY: Duration = Duration::from_millis(400);
 
-/// A caller's HTTP/1 or HTTP/2 connection, as seen by the loop that polls it and applies its timeouts.
+/// A caller's HTTP/1 or HTTP/2 connection, as seen by the loop that polls it and applies its
+/// timeouts.
 pub(super) trait DrivenConnection: Unpin {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>>;
 
     /// Closes the connection after the requests in flight. HTTP/2 announces this at once (GOAWAY).
     fn begin_shutdown(&mut self);
 
-    /// Frees the codec's memory because the connection is idle. The codec ends, and the caller's connection stays open.
+    /// Frees the codec's memory because the connection is idle. The codec ends, and the caller's
+    /// connection stays open.
     fn suspend(&mut self) {}
 
     /// Whether a shutdown can be announced without closing an idle connection.
     const ANNOUNCES_SHUTDOWN: bool;
 
-    /// Whether each request runs in its own task, as in HTTP/2. A request head that has fully arrived then still counts as incomplete until
-    /// its task has run.
+    /// Whether each request runs in its own task, as in HTTP/2. A request head that has fully
+    /// arrived then still counts as incomplete until its task has run.
     const IS_MULTIPLEXED: bool;
 }
 
@@ -72,8 +75,8 @@ pub(super) async fn drive<C: DrivenConnection>(
     let bounds = caller.settings.listener.bounds;
     let drain = &caller.listener.drain;
     let activity = &caller.timer;
-    // A connection that arrives while the listener drains is served, and its first response says that it is the last. If it were told at
-    // once, its request would be refused.
+    // A connection that arrives while the listener drains is served, and its first response says
+    // that it is the last. If it were told at once, its request would be refused.
     let mut stage = drain.stage().min(DrainStage::Announced);
     let mut shutting_down = false;
     let mut idle = false;
@@ -99,8 +102,9 @@ pub(super) async fn drive<C: DrivenConnection>(
             let _ = swept.as_mut().poll(cx);
         }
         loop {
-            // `changed` is registered again only after a change, which suffices because a task keeps its waker. It is registered before the
-            // stage is read again, so that no stage is missed.
+            // `changed` is registered again only after a change, which suffices because a task
+            // keeps its waker. It is registered before the stage is read again, so that no stage is
+            // missed.
             while drain.stage() > stage {
                 stage = drain.stage();
                 changed.set(drain.changed());
@@ -113,8 +117,9 @@ pub(super) async fn drive<C: DrivenConnection>(
                     shutting_down = true;
                     connection.begin_shutdown();
                 } else if stage >= DrainStage::Closed {
-                    // hyper would close the connection without reading a request that may have been sent already. Such a request is
-                    // answered, and the response says that it is the last.
+                    // hyper would close the connection without reading a request that may have been
+                    // sent already. Such a request is answered, and the response says that it is
+                    // the last.
                     awaits_last_request = true;
                     timer
                         .as_mut()
@@ -194,7 +199,8 @@ pub(super) async fn drive<C: DrivenConnection>(
                     }
                     TimerCheck::Expired(what) => {
                         if activity.expire(what) {
-                            // Polled once more, so that the connection can tell the caller why it closes.
+                            // Polled once more, so that the connection can tell the caller why it
+                            // closes.
                             let _ = connection.poll(cx);
                         }
                         return Poll::Ready(Err(what.into()));
@@ -217,8 +223,9 @@ pub(super) async fn drive<C: DrivenConnection>(
     .await
 }
 
-/// Returns whether the timer has elapsed, as [`has_fired`] does, for a timer that is always polled by the same task. `awaited` holds the
-/// deadline for which that task's waker is already registered, so that the timer need not be polled again until it elapses or is reset.
+/// Returns whether the timer has elapsed, as [`has_fired`] does, for a timer that is always polled
+/// by the same task. `awaited` holds the deadline for which that task's waker is already
+/// registered, so that the timer need not be polled again until it elapses or is reset.
 fn is_due(mut timer: Pin<&mut Sleep>, awaited: &mut Option<Instant>, cx: &mut Context<'_>) -> bool {
     if *awaited == Some(timer.deadline()) && !timer.is_elapsed() {
         return false;

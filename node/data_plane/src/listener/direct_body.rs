@@ -1,6 +1,8 @@
-//! Writes the body of an HTTP/1.1 response without hyper, whose connection object ends once it has written the head.
+//! Writes the body of an HTTP/1.1 response without hyper, whose connection object ends once it has
+//! written the head.
 //!
-//! A quiet event stream then holds none of hyper's buffers, and the kernel can send a file without copying it.
+//! A quiet event stream then holds none of hyper's buffers, and the kernel can send a file without
+//! copying it.
 
 use super::{
     connection_driver::{DrivenConnection, drive},
@@ -26,7 +28,8 @@ use tokio::{io::AsyncWrite as _, time::Sleep};
 /// Chunks that are ready are joined into one write until it has this many bytes.
 const JOINED_MAX: usize = 16 << 10;
 
-/// How often a full socket is tried again within `write_stall`, to see whether a slow caller has read any of a file.
+/// How often a full socket is tried again within `write_stall`, to see whether a slow caller has
+/// read any of a file.
 const TRIES_BEFORE_STALL: u32 = 4;
 
 pub(super) struct DirectBody {
@@ -169,7 +172,8 @@ impl BodyWriter<'_> {
         Poll::Pending
     }
 
-    /// Encodes the frames that are ready. Trailers are dropped, as hyper drops those that the head has not announced.
+    /// Encodes the frames that are ready. Trailers are dropped, as hyper drops those that the head
+    /// has not announced.
     fn poll_chunks(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.stage == Stage::Chunks && self.unsent.len() < JOINED_MAX {
             let frame = ready!(Pin::new(&mut self.direct.body).poll_frame(cx))

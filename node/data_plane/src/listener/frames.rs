@@ -1,12 +1,15 @@
 //! Inspects the frames of an HTTP/2 connection outside the codec, and detects floods.
 //!
-//! The codec handles PING, SETTINGS, PRIORITY and similar frames without reporting them, so a caller could keep a connection busy without
-//! sending a request. [`InboundFrames`] reads the header of each frame and skips its payload. Too many control frames within ten seconds
-//! without a completed stream, or too many reset streams, close the connection with ENHANCE_YOUR_CALM (RFC 9113, section 7).
+//! The codec handles PING, SETTINGS, PRIORITY and similar frames without reporting them, so a
+//! caller could keep a connection busy without sending a request. [`InboundFrames`] reads the
+//! header of each frame and skips its payload. Too many control frames within ten seconds without a
+//! completed stream, or too many reset streams, close the connection with ENHANCE_YOUR_CALM (RFC
+//! 9113, section 7).
 //!
-//! A normal caller that reads a large response sends WINDOW_UPDATE frames for its data, and some callers send PING to measure the round
-//! trip. So each DATA frame that we send permits several of those. [`OutboundFrames`] counts the DATA frames. It also knows whether the
-//! bytes written so far end at a frame boundary, where a GOAWAY can be inserted.
+//! A normal caller that reads a large response sends WINDOW_UPDATE frames for its data, and some
+//! callers send PING to measure the round trip. So each DATA frame that we send permits several of
+//! those. [`OutboundFrames`] counts the DATA frames. It also knows whether the bytes written so far
+//! end at a frame boundary, where a GOAWAY can be inserted.
 //!
 //! Neither of them allocates, and the bytes may be split anywhere.
 
@@ -26,18 +29,21 @@ const PREFACE: u32 = 24;
 
 /// The period in which control frames are counted.
 const WINDOW: Duration = Duration::from_secs(10);
-/// The number of control frames that each DATA frame of ours permits. Some callers send WINDOW_UPDATE for every 4 KiB, for the stream and
-/// for the connection: eight frames for one DATA frame of 16 KiB.
+/// The number of control frames that each DATA frame of ours permits. Some callers send
+/// WINDOW_UPDATE for every 4 KiB, for the stream and for the connection: eight frames for one DATA
+/// frame of 16 KiB.
 const PERMITTED_PER_DATA: u32 = 10;
-/// The cap on the allowance of HTTP/2 control frames that a caller earns by receiving DATA frames, and that do not count as a flood. It is
-/// as many as large flow-control windows can have in flight.
+/// The cap on the allowance of HTTP/2 control frames that a caller earns by receiving DATA frames,
+/// and that do not count as a flood. It is as many as large flow-control windows can have in
+/// flight.
 const PERMITTED_MAX: u32 = 10_000;
 /// The maximum number of reset streams in the life of a connection.
 const RESETS_MAX: u32 = 5_000;
 /// The maximum number of reset streams if more than half of a connection's streams are reset.
 const RESETS_MAX_OF_MOST: u32 = 500;
 
-/// Whether an HTTP/2 connection may continue, or has to be closed because its caller floods it with frames.
+/// Whether an HTTP/2 connection may continue, or has to be closed because its caller floods it with
+/// frames.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FrameVerdict {
     Pass,
@@ -56,22 +62,24 @@ pub enum FloodKind {
 pub struct InboundFrames {
     frames: FrameReader,
     control_frames_max: u32,
-    /// The number of HTTP/2 control frames that count towards the flood limit. It is reset at the start of each period (`since`), and
-    /// whenever a stream is completed.
+    /// The number of HTTP/2 control frames that count towards the flood limit. It is reset at the
+    /// start of each period (`since`), and whenever a stream is completed.
     control_frames: u32,
     since: Option<Instant>,
-    /// The number of WINDOW_UPDATE and PING frames that are still permitted because of data that we sent.
+    /// The number of WINDOW_UPDATE and PING frames that are still permitted because of data that we
+    /// sent.
     permitted: u32,
     opened: u32,
     resets: u32,
     last_stream: u32,
-    /// The id of the HTTP/2 stream whose trailers are arriving, and the detector that checks whether their first field is a pseudo-header.
-    /// `None` once that field has been read.
+    /// The id of the HTTP/2 stream whose trailers are arriving, and the detector that checks
+    /// whether their first field is a pseudo-header. `None` once that field has been read.
     trailers: Option<(u32, PseudoHeaderDetector)>,
 }
 
 impl InboundFrames {
-    /// `control_frames_max` is the number of control frames that are allowed within ten seconds without a completed stream.
+    /// `control_frames_max` is the number of control frames that are allowed within ten seconds
+    /// without a completed stream.
     pub fn new(control_frames_max: u32) -> Self {
         Self {
             frames: FrameReader::after(PREFACE),
@@ -86,8 +94,9 @@ impl InboundFrames {
         }
     }
 
-    /// Processes bytes read from an HTTP/2 caller, records which streams they open and end, and detects floods. Calls `now` at most once,
-    /// and only for a control frame that counts towards the flood limit.
+    /// Processes bytes read from an HTTP/2 caller, records which streams they open and end, and
+    /// detects floods. Calls `now` at most once, and only for a control frame that counts towards
+    /// the flood limit.
     pub fn feed(
         &mut self,
         bytes: &[u8],
@@ -117,12 +126,14 @@ impl InboundFrames {
         FrameVerdict::Pass
     }
 
-    /// Resets the count of HTTP/2 control frames that detects floods, because a stream was completed.
+    /// Resets the count of HTTP/2 control frames that detects floods, because a stream was
+    /// completed.
     pub fn stream_completed(&mut self) {
         self.control_frames = 0;
     }
 
-    /// Permits control frames for this many DATA frames that we have sent, as counted by [`OutboundFrames::feed`].
+    /// Permits control frames for this many DATA frames that we have sent, as counted by
+    /// [`OutboundFrames::feed`].
     pub fn data_sent(&mut self, frames: u32) {
         self.permitted = self
             .permitted
@@ -135,8 +146,9 @@ impl InboundFrames {
         self.last_stream
     }
 
-    /// Detects pseudo-header fields in trailers, which the codec drops although they make a request malformed (RFC 9113, section 8.1). Only
-    /// the first field has to be checked: anywhere else the codec refuses them.
+    /// Detects pseudo-header fields in trailers, which the codec drops although they make a request
+    /// malformed (RFC 9113, section 8.1). Only the first field has to be checked: anywhere else the
+    /// codec refuses them.
     fn read_trailers(&mut self, bytes: &[u8], streams: &mut OpenStreams) {
         let Some((stream, start)) = &mut self.trailers else {
             return;
@@ -201,13 +213,14 @@ impl InboundFrames {
 #[derive(Debug, Default)]
 pub struct OutboundFrames {
     frames: FrameReader,
-    /// Whether a header block is incomplete. No other frame may come between its frames (RFC 9113, section 4.3).
+    /// Whether a header block is incomplete. No other frame may come between its frames (RFC 9113,
+    /// section 4.3).
     in_block: bool,
 }
 
 impl OutboundFrames {
-    /// Processes bytes that were written, and records which streams progress and end. Returns the number of DATA frames that begin in them,
-    /// for [`InboundFrames::data_sent`].
+    /// Processes bytes that were written, and records which streams progress and end. Returns the
+    /// number of DATA frames that begin in them, for [`InboundFrames::data_sent`].
     pub fn feed(&mut self, bytes: &[u8], streams: &mut OpenStreams) -> u32 {
         let mut data = 0;
         let mut rest = bytes;
@@ -232,8 +245,8 @@ impl OutboundFrames {
         data
     }
 
-    /// Whether the bytes written so far end between two HTTP/2 frames and outside a header block, so that a frame of any type may be sent
-    /// next.
+    /// Whether the bytes written so far end between two HTTP/2 frames and outside a header block,
+    /// so that a frame of any type may be sent next.
     pub fn at_boundary(&self) -> bool {
         self.frames.at_boundary() && !self.in_block
     }
@@ -264,11 +277,12 @@ pub fn goaway_enhance_your_calm(last_stream: u32) -> [u8; 17] {
     ]
 }
 
-/// Detects whether a header block begins with a pseudo-header field, as far as that is possible without the dynamic table (RFC 7541,
-/// section 6).
+/// Detects whether a header block begins with a pseudo-header field, as far as that is possible
+/// without the dynamic table (RFC 7541, section 6).
 #[derive(Debug)]
 struct PseudoHeaderDetector {
-    /// The bytes still to skip before an HTTP/2 header block: the frame's padding length and priority fields.
+    /// The bytes still to skip before an HTTP/2 header block: the frame's padding length and
+    /// priority fields.
     before: u8,
     /// The part of the HPACK header block that the next byte belongs to.
     name: HeaderBlockPart,
@@ -292,10 +306,11 @@ impl PseudoHeaderDetector {
         }
     }
 
-    /// Processes the next byte of an HTTP/2 header block. Returns whether the block begins with a pseudo-header field, or `None` until that
-    /// is known.
+    /// Processes the next byte of an HTTP/2 header block. Returns whether the block begins with a
+    /// pseudo-header field, or `None` until that is known.
     fn take(&mut self, byte: u8) -> Option<bool> {
-        /// The index of the last pseudo-header field in HPACK's static table, which begins with those fields.
+        /// The index of the last pseudo-header field in HPACK's static table, which begins with
+        /// those fields.
         const PSEUDO_LAST: u8 = 14;
         if self.before > 0 {
             self.before -= 1;
@@ -356,7 +371,8 @@ mod tests {
         Instant::now()
     }
 
-    /// Returns a flood detector that allows `max` control frames and has already read the HTTP/2 preface.
+    /// Returns a flood detector that allows `max` control frames and has already read the HTTP/2
+    /// preface.
     fn guard(max: u32) -> InboundFrames {
         let mut guard = InboundFrames::new(max);
         assert_eq!(
@@ -368,7 +384,8 @@ mod tests {
         guard
     }
 
-    /// How many of a thousand repetitions pass before the connection has to close, or `None` if all do.
+    /// How many of a thousand repetitions pass before the connection has to close, or `None` if all
+    /// do.
     fn passed(
         guard: &mut InboundFrames,
         at: Instant,

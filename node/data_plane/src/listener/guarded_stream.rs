@@ -1,6 +1,6 @@
-//! The byte stream under a caller's connection. It reports reads and writes to the [`ConnectionTimer`], counts HTTP/2 frames before the
-//! codec sees them, gives HTTP/1 to the codec one message at a time, and sends the last bytes of a connection that is closed for a
-//! violation.
+//! The byte stream under a caller's connection. It reports reads and writes to the
+//! [`ConnectionTimer`], counts HTTP/2 frames before the codec sees them, gives HTTP/1 to the codec
+//! one message at a time, and sends the last bytes of a connection that is closed for a violation.
 
 mod http1;
 
@@ -32,8 +32,8 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The most bytes that a connection that we have closed still reads and discards.
 const LINGER_MAX: usize = 4 * 1024 * 1024;
 
-/// While the node is out of memory, a connection is cut off after reading so many bytes without completing a request. Smaller requests are
-/// answered.
+/// While the node is out of memory, a connection is cut off after reading so many bytes without
+/// completing a request. Smaller requests are answered.
 const READ_WITHOUT_MEMORY_MAX: usize = 8 * 1024;
 
 pub(super) struct GuardedStream {
@@ -44,16 +44,16 @@ pub(super) struct GuardedStream {
     timer: Arc<ConnectionTimer>,
     http1: Http1Guard,
     frames: Option<Box<FrameGuard>>,
-    /// The state of a lingering close, which reads and discards the caller's remaining bytes. Set once our sending side is closed while the
-    /// caller may still be sending.
+    /// The state of a lingering close, which reads and discards the caller's remaining bytes. Set
+    /// once our sending side is closed while the caller may still be sending.
     linger: Option<Linger>,
     memory: Option<MemoryGuard>,
 }
 
 struct MemoryGuard {
     pressure: Arc<NodePressure>,
-    /// The bytes read from the caller since the last check whether the node is out of memory. `completed` is the connection's number of
-    /// completed requests at that check.
+    /// The bytes read from the caller since the last check whether the node is out of memory.
+    /// `completed` is the connection's number of completed requests at that check.
     read: usize,
     completed: u64,
 }
@@ -66,8 +66,8 @@ struct Linger {
 struct FrameGuard {
     inbound: InboundFrames,
     outbound: OutboundFrames,
-    /// The connection's number of completed requests when its frames were last checked. When that number changes, the count of control
-    /// frames for flood detection is reset.
+    /// The connection's number of completed requests when its frames were last checked. When that
+    /// number changes, the count of control frames for flood detection is reset.
     completed: u64,
 }
 
@@ -100,8 +100,8 @@ impl GuardedStream {
         });
     }
 
-    /// Counts bytes read. Fails for a large head or an upload while the node is out of memory, since refusing new requests does not stop
-    /// those.
+    /// Counts bytes read. Fails for a large head or an upload while the node is out of memory,
+    /// since refusing new requests does not stop those.
     fn count_read(&mut self, count: usize) -> io::Result<()> {
         let Some(guard) = &mut self.memory else {
             return Ok(());
@@ -148,7 +148,8 @@ impl GuardedStream {
         Ok(())
     }
 
-    /// Moves the next `count` bytes that were already read from the socket into `buf`, the HTTP codec's read buffer.
+    /// Moves the next `count` bytes that were already read from the socket into `buf`, the HTTP
+    /// codec's read buffer.
     fn read_ahead(&mut self, buf: &mut ReadBuf<'_>, count: usize) {
         buf.put_slice(&self.ahead[self.ahead_read..][..count]);
         self.ahead_read += count;
@@ -158,12 +159,14 @@ impl GuardedStream {
         }
     }
 
-    /// Returns how many of the bytes that were already read from the socket, but not yet by the HTTP codec, fit into `buf`.
+    /// Returns how many of the bytes that were already read from the socket, but not yet by the
+    /// HTTP codec, fit into `buf`.
     fn ahead_len(&self, buf: &ReadBuf<'_>) -> usize {
         buf.remaining().min(self.ahead.len() - self.ahead_read)
     }
 
-    /// Closes a connection that floods us: sends GOAWAY if our last frame is complete, and reads no more.
+    /// Closes a connection that floods us: sends GOAWAY if our last frame is complete, and reads no
+    /// more.
     fn close_flooded(&mut self, cx: &mut Context<'_>) -> io::Error {
         self.timer.set_flooded();
         if let Some(guard) = &self.frames
@@ -205,10 +208,11 @@ impl GuardedStream {
         }
     }
 
-    /// Reads and discards what the caller still sends, until it closes its side or the limits are reached.
+    /// Reads and discards what the caller still sends, until it closes its side or the limits are
+    /// reached.
     ///
-    /// Closing a socket with unread bytes resets the connection, and the reset may arrive before the response that is still on its way (RFC
-    /// 9112, section 9.6).
+    /// Closing a socket with unread bytes resets the connection, and the reset may arrive before
+    /// the response that is still on its way (RFC 9112, section 9.6).
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(linger) = &mut self.linger else {
             return Poll::Ready(());
@@ -323,7 +327,8 @@ impl AsyncWrite for GuardedStream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        // TLS buffers bytes for which the socket has no room, so only the flush shows whether they are sent.
+        // TLS buffers bytes for which the socket has no room, so only the flush shows whether they
+        // are sent.
         let flushed = Pin::new(&mut this.io).poll_flush(cx);
         this.note_flush(&flushed);
         if this.frames.is_none() {

@@ -1,8 +1,9 @@
 //! Serves a connection that speaks HTTP/1.
 //!
-//! hyper reads and writes the messages. Its buffers live as long as its connection object, but the caller's connection may live longer:
-//! once it has been idle for a moment, the object ends and frees its memory, and the next byte from the caller starts another. It also ends
-//! before a body that `direct_body` writes.
+//! hyper reads and writes the messages. Its buffers live as long as its connection object, but the
+//! caller's connection may live longer: once it has been idle for a moment, the object ends and
+//! frees its memory, and the next byte from the caller starts another. It also ends before a body
+//! that `direct_body` writes.
 
 use super::{
     connection_driver::{CLOSE_TIMEOUT, DrivenConnection, drive},
@@ -67,7 +68,8 @@ pub(super) async fn serve(
 
 /// How one of hyper's HTTP/1 connection objects has ended. The caller's connection may outlive it.
 enum CodecEnd {
-    /// The caller's connection has ended together with hyper's connection object, or has become a tunnel.
+    /// The caller's connection has ended together with hyper's connection object, or has become a
+    /// tunnel.
     Closed(Result<(), ConnectionEnd>),
     /// A request could not be parsed and has not been answered yet.
     UnreadHead(GuardedStream, Rejection, ConnectionEnd),
@@ -184,7 +186,8 @@ fn builder(caller: &ConnectionContext) -> http1::Builder {
     if bounds.head_count != 100 {
         builder.max_headers(bounds.head_count);
     }
-    // A caller that closes its sending side may still wait for the response. One that has gone completely resets its connection.
+    // A caller that closes its sending side may still wait for the response. One that has gone
+    // completely resets its connection.
     builder.half_close(true);
     builder
 }
@@ -236,7 +239,8 @@ struct DownstreamH1<'a, C> {
     connection: C,
     handover: &'a Handover,
     timer: &'a ConnectionTimer,
-    /// Whether hyper's connection object ends because it has written the head for the body in `handover`.
+    /// Whether hyper's connection object ends because it has written the head for the body in
+    /// `handover`.
     is_head_sent: bool,
     /// Whether hyper's connection object ends only to free its memory.
     is_suspended: bool,
@@ -303,7 +307,8 @@ fn malformed(why: MalformedMessage) -> Rejection {
     }
 }
 
-/// Selects the response for a head that hyper could not parse. `None` if the error is not about a head.
+/// Selects the response for a head that hyper could not parse. `None` if the error is not about a
+/// head.
 fn rejection(error: &hyper::Error) -> Option<Rejection> {
     if !error.is_parse() && !error.is_parse_too_large() {
         return None;

@@ -40,20 +40,22 @@ const STREAM_WINDOW: u32 = 64 * 1024;
 /// The initial flow-control window of an HTTP/2 connection, in bytes.
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 
-/// The bytes that the HTTP/2 codec may spend on bookkeeping for small DATA frames before they are joined: enough for a full flow-control
-/// window in frames of 16 bytes.
+/// The bytes that the HTTP/2 codec may spend on bookkeeping for small DATA frames before they are
+/// joined: enough for a full flow-control window in frames of 16 bytes.
 const FRAMES_BUDGET: usize = 16 * 1024 * 1024;
 
-/// When HTTP/2 flow-control windows grow for an upload, the connection's window is made large enough for this many full stream windows.
+/// When HTTP/2 flow-control windows grow for an upload, the connection's window is made large
+/// enough for this many full stream windows.
 const UPLOADS: u32 = 2;
 
-/// How long a caller may go on sending a body after its response, before the stream is reset. Some clients take a reset that arrives with
-/// the response for a broken connection.
+/// How long a caller may go on sending a body after its response, before the stream is reset. Some
+/// clients take a reset that arrives with the response for a broken connection.
 const LINGER: Duration = Duration::from_secs(1);
 /// How many bytes of a body a caller may still send after its response, before the stream is reset.
 const LINGER_MAX: usize = 4 * 1024 * 1024;
 
-/// The log entry for a request that the HTTP/2 codec refuses: its head is malformed, or too many streams are open.
+/// The log entry for a request that the HTTP/2 codec refuses: its head is malformed, or too many
+/// streams are open.
 const REFUSED: UnreadableCause = UnreadableCause {
     status: None,
     code: ErrorCode::MalformedRequest,
@@ -164,7 +166,8 @@ impl DownstreamH2 {
             if !self.bodies.take_window_limited() || !self.windows.grow(UPLOADS) {
                 break;
             }
-            // This fails while the caller has not acknowledged the last change. It is tried again when a stream next fills its window.
+            // This fails while the caller has not acknowledged the last change. It is tried again
+            // when a stream next fills its window.
             if connection
                 .set_initial_window_size(self.windows.stream)
                 .is_ok()
@@ -217,7 +220,8 @@ fn start_request(
     }));
 }
 
-/// Serves the request of one HTTP/2 stream. An error resets that stream and does not affect the others.
+/// Serves the request of one HTTP/2 stream. An error resets that stream and does not affect the
+/// others.
 async fn answer(
     caller: &Arc<ConnectionContext>,
     parts: &mut Parts,
@@ -232,7 +236,8 @@ async fn answer(
     }
     let response = {
         let for_request = Some(interims.clone());
-        // Boxed, because a task is copied several times when it is spawned, and a response may go on long after its head.
+        // Boxed, because a task is copied several times when it is spawned, and a response may go
+        // on long after its head.
         let mut serving = request::boxed(|| request::serve(caller, parts, body, for_request));
         let mut is_registered = false;
         poll_fn(|cx| {

@@ -1,7 +1,8 @@
 //! Parses the PROXY header that a load balancer sends before a connection, in version 1 or 2.
 //!
-//! The decoder is given bytes as they arrive, and reports how many of the last piece belong to the header; the rest belongs to the
-//! connection. It never allocates, and detects any other protocol at the first byte that differs.
+//! The decoder is given bytes as they arrive, and reports how many of the last piece belong to the
+//! header; the rest belongs to the connection. It never allocates, and detects any other protocol
+//! at the first byte that differs.
 //!
 //! Extensions of version 2 (TLVs) are skipped: only the addresses are used.
 
@@ -11,7 +12,8 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// The source and destination addresses in a PROXY header: those of the connection that the load balancer accepted.
+/// The source and destination addresses in a PROXY header: those of the connection that the load
+/// balancer accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProxyAddresses {
     pub source: SocketAddr,
@@ -22,12 +24,15 @@ pub struct ProxyAddresses {
 pub enum ProxyHeaderProgress {
     NeedMore,
     Done {
-        /// The addresses in the header. `None` if it has none, or if the connection is the balancer's own, as for its health checks.
+        /// The addresses in the header. `None` if it has none, or if the connection is the
+        /// balancer's own, as for its health checks.
         header: Option<ProxyAddresses>,
-        /// How many of the bytes that were last passed to the decoder belong to the PROXY header. The rest are the connection's data.
+        /// How many of the bytes that were last passed to the decoder belong to the PROXY header.
+        /// The rest are the connection's data.
         consumed: usize,
     },
-    /// The PROXY header is invalid. The connection cannot be used, because the end of the header is unknown.
+    /// The PROXY header is invalid. The connection cannot be used, because the end of the header is
+    /// unknown.
     Bad(ProxyError),
 }
 
@@ -70,22 +75,26 @@ const LINE_BEGIN: &[u8] = b"PROXY ";
 const LINE_MAX: usize = 107;
 
 const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// The length of the fixed part of a version 2 PROXY header: signature, version and command, family and transport, and length.
+/// The length of the fixed part of a version 2 PROXY header: signature, version and command, family
+/// and transport, and length.
 const FIXED: usize = 16;
 /// The length of the two UNIX socket paths in a version 2 PROXY header, which are skipped.
 const PATHS: usize = 216;
 const EXTENSIONS_MAX: usize = 4 * 1024;
 
-/// Decodes one PROXY protocol header. It cannot be used again after it has returned anything but [`ProxyHeaderProgress::NeedMore`].
+/// Decodes one PROXY protocol header. It cannot be used again after it has returned anything but
+/// [`ProxyHeaderProgress::NeedMore`].
 #[derive(Debug)]
 pub struct ProxyHeaderDecoder {
-    /// The bytes of the PROXY header received so far: the line of version 1, or version 2 up to the end of its addresses.
+    /// The bytes of the PROXY header received so far: the line of version 1, or version 2 up to the
+    /// end of its addresses.
     kept: [u8; LINE_MAX],
     length: usize,
     found: Option<ParsedProxyHeader>,
 }
 
-/// The addresses from a PROXY header, and the number of the header's remaining bytes, which are skipped.
+/// The addresses from a PROXY header, and the number of the header's remaining bytes, which are
+/// skipped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct ParsedProxyHeader {
     header: Option<ProxyAddresses>,
@@ -103,7 +112,8 @@ impl Default for ProxyHeaderDecoder {
 }
 
 impl ProxyHeaderDecoder {
-    /// Passes the next received bytes to the PROXY header decoder. The header may be split anywhere.
+    /// Passes the next received bytes to the PROXY header decoder. The header may be split
+    /// anywhere.
     pub fn feed(&mut self, piece: &[u8]) -> ProxyHeaderProgress {
         let mut rest = piece;
         while self.found.is_none() {
@@ -132,7 +142,8 @@ impl ProxyHeaderDecoder {
     }
 }
 
-/// Parses the bytes received so far; `None` if more are needed. It never asks for more than [`LINE_MAX`] bytes.
+/// Parses the bytes received so far; `None` if more are needed. It never asks for more than
+/// [`LINE_MAX`] bytes.
 fn parse(header: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
     match header.first() {
         Some(b'P') => line(header),
@@ -262,7 +273,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Feeds `bytes` split at every position, and compares the result: `SOURCE DESTINATION CONSUMED`, or another text.
+    /// Feeds `bytes` split at every position, and compares the result:
+    /// `SOURCE DESTINATION CONSUMED`, or another text.
     fn check(bytes: &[u8], expected: &str) {
         for cut in 0..=bytes.len() {
             assert_eq!(

@@ -1,13 +1,15 @@
-//! Escapes bytes in a request's target that callers send unescaped and `http::Uri` refuses: `"`, `<`, `>`, `` ` `` and bytes beyond ASCII.
+//! Escapes bytes in a request's target that callers send unescaped and `http::Uri` refuses: `"`,
+//! `<`, `>`, `` ` `` and bytes beyond ASCII.
 //!
-//! It changes the request line before hyper reads it, and nothing else. Nearly all lines need no change, and are read once.
+//! It changes the request line before hyper reads it, and nothing else. Nearly all lines need no
+//! change, and are read once.
 
 use crate::{
     protocol::message_splitter::MalformedMessage, request::connection_timer::ConnectionTimer,
 };
 
-/// For each byte, whether the fast scan of a request line stops there: at the line feed, at bytes that have to be percent-encoded in the
-/// request target, and at `#`, which is refused there.
+/// For each byte, whether the fast scan of a request line stops there: at the line feed, at bytes
+/// that have to be percent-encoded in the request target, and at `#`, which is refused there.
 static ENDS_SEARCH: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
@@ -22,12 +24,14 @@ const fn is_escaped(byte: u8) -> bool {
     matches!(byte, b'"' | b'<' | b'>' | b'`' | 0x80..)
 }
 
-/// Percent-encodes the bytes that `http::Uri` refuses in the request lines of a connection. It keeps the state of an incomplete line.
+/// Percent-encodes the bytes that `http::Uri` refuses in the request lines of a connection. It
+/// keeps the state of an incomplete line.
 #[derive(Debug, Default)]
 pub(super) struct RequestLineEscaper(Option<Box<PartialRequestLine>>);
 
 impl RequestLineEscaper {
-    /// Returns these bytes with their request line escaped, or `None` if they need no change. `begins` says whether a message begins here.
+    /// Returns these bytes with their request line escaped, or `None` if they need no change.
+    /// `begins` says whether a message begins here.
     pub(super) fn escape(
         &mut self,
         bytes: &[u8],
@@ -48,7 +52,8 @@ impl RequestLineEscaper {
     }
 }
 
-/// Whether [`PartialRequestLine::read`] has to process the request line at the start of `bytes`: it has a byte to escape, or is incomplete.
+/// Whether [`PartialRequestLine::read`] has to process the request line at the start of `bytes`: it
+/// has a byte to escape, or is incomplete.
 fn needs_change(bytes: &[u8]) -> bool {
     // The search below would take an empty line before the request line for its end.
     if matches!(bytes.first(), Some(b'\r' | b'\n')) {
@@ -92,8 +97,8 @@ enum RequestLinePart {
 }
 
 impl PartialRequestLine {
-    /// Processes the next bytes of a request line. Returns them with the target's disallowed bytes percent-encoded, or `None` if they need
-    /// no change.
+    /// Processes the next bytes of a request line. Returns them with the target's disallowed bytes
+    /// percent-encoded, or `None` if they need no change.
     fn read(&mut self, bytes: &[u8]) -> Result<Option<Vec<u8>>, MalformedMessage> {
         let mut escaped: Option<Vec<u8>> = None;
         let mut begun = self.at != RequestLinePart::Method;
@@ -144,7 +149,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Checks what hyper reads, and the original target if it was changed, for bytes that arrive in one piece and in small ones.
+    /// Checks what hyper reads, and the original target if it was changed, for bytes that arrive in
+    /// one piece and in small ones.
     fn check(sent: &[u8], expected: Result<(&str, Option<&[u8]>), MalformedMessage>) {
         for piece in [1, 7, sent.len()] {
             let (mut line, mut read) = (PartialRequestLine::default(), Vec::new());

@@ -1,8 +1,9 @@
-//! Manages the cluster's ACME certificates: loads them from the replicated records into the listeners, and reports the status of each host
-//! name.
+//! Manages the cluster's ACME certificates: loads them from the replicated records into the
+//! listeners, and reports the status of each host name.
 //!
-//! Each name has its own certificate, so that a name that no longer points to the cluster does not block the renewal of others. `task.rs`
-//! orders certificates at the times that `schedule.rs` decides.
+//! Each name has its own certificate, so that a name that no longer points to the cluster does not
+//! block the renewal of others. `task.rs` orders certificates at the times that `schedule.rs`
+//! decides.
 
 mod authority;
 mod order;
@@ -42,12 +43,14 @@ const TIME_MAX: u64 = 253_402_300_799;
 
 /// What ACME orders need of the node's membership in its cluster.
 pub trait OrderingMember: Send + Sync {
-    /// Returns this node's position in the order in which live members take on `task`; 0 is first. `None` if it sees no other member.
+    /// Returns this node's position in the order in which live members take on `task`; 0 is first.
+    /// `None` if it sees no other member.
     fn place_for(&self, task: &str) -> Option<usize>;
 
     fn send(&self, record: &Record);
 
-    /// Waits until the reachable cluster members have stored this replicated record, but only for a few seconds.
+    /// Waits until the reachable cluster members have stored this replicated record, but only for a
+    /// few seconds.
     fn wait_for<'a>(&'a self, record: &'a Record) -> BoxFuture<'a, ()>;
 }
 
@@ -68,10 +71,12 @@ pub struct Acme {
 pub struct AcmeState {
     /// Each certificate in use by its host name, with the stored record that it was made from.
     loaded: BTreeMap<Arc<str>, (StoredCertificate, Arc<IssuedCertificate>)>,
-    /// Whether the private key of an ACME certificate is encrypted with a secret of the cluster's keyring (a pepper) that this node lacks.
+    /// Whether the private key of an ACME certificate is encrypted with a secret of the cluster's
+    /// keyring (a pepper) that this node lacks.
     has_unreadable: bool,
     advice: BTreeMap<Arc<str>, CertificateAdvice>,
-    /// Why the record of this node's latest attempt to order an ACME certificate could not be stored.
+    /// Why the record of this node's latest attempt to order an ACME certificate could not be
+    /// stored.
     store_error: Option<String>,
 }
 
@@ -95,7 +100,8 @@ pub struct NameStatus {
 }
 
 impl Acme {
-    /// Gives listeners the ACME certificates from the replicated records, for the host names of the current configuration. Blocks.
+    /// Gives listeners the ACME certificates from the replicated records, for the host names of the
+    /// current configuration. Blocks.
     ///
     /// Until a new CA has issued a certificate, that of an earlier CA is used.
     pub fn load(&self) {
@@ -198,7 +204,8 @@ impl Acme {
         config.names.iter().map(status).collect()
     }
 
-    /// Requests a new certificate for a host name as soon as the CA allows it. `None` if the node has no such name. Blocks.
+    /// Requests a new certificate for a host name as soon as the CA allows it. `None` if the node
+    /// has no such name. Blocks.
     pub fn request_renewal(&self, name: &str) -> Option<Result<(), RecordWriteError>> {
         let name = &name.trim_end_matches('.').to_ascii_lowercase();
         let config = self
@@ -221,7 +228,8 @@ impl Acme {
         self.snapshot.load().gateway.acme.clone()
     }
 
-    /// Returns the ACME certificate in use for a host name and its encrypted private key, if the certificate is from the configured CA.
+    /// Returns the ACME certificate in use for a host name and its encrypted private key, if the
+    /// certificate is from the configured CA.
     fn shown_from(
         &self,
         config: &AcmeConfig,
@@ -241,8 +249,8 @@ impl Acme {
             .unwrap_or_default()
     }
 
-    /// Returns when a host name's ACME certificate is due for renewal. `None` if there is none from the configured CA whose stored private
-    /// key this node could decrypt after a restart.
+    /// Returns when a host name's ACME certificate is due for renewal. `None` if there is none from
+    /// the configured CA whose stored private key this node could decrypt after a restart.
     fn renewal_time(&self, config: &AcmeConfig, name: &str) -> Option<u64> {
         let (_, issued) = self
             .shown_from(config, name)

@@ -6,8 +6,9 @@ use crate::{
 };
 use config::RoutingTable;
 
-/// Returns the response counts of each route. It visits every metric series of responses, so it should not run on a thread that serves
-/// requests. A route that was removed and added again counts from zero.
+/// Returns the response counts of each route. It visits every metric series of responses, so it
+/// should not run on a thread that serves requests. A route that was removed and added again counts
+/// from zero.
 pub fn answer_counts(snapshot: &Snapshot, telemetry: &Telemetry) -> AnswerCounts {
     let mut counts = AnswerCounts::new();
     // The published series of requests without a route have the health probes, too.
@@ -24,8 +25,8 @@ pub fn answer_counts(snapshot: &Snapshot, telemetry: &Telemetry) -> AnswerCounts
     counts
 }
 
-/// Whether `id` names a route or route version that is served. A route with API versions counts its responses under the ids of those
-/// versions, which have the form `ROUTE@VERSION`.
+/// Whether `id` names a route or route version that is served. A route with API versions counts its
+/// responses under the ids of those versions, which have the form `ROUTE@VERSION`.
 fn is_served(routes: &RoutingTable, id: &str) -> bool {
     let mut versions = id
         .match_indices('@')

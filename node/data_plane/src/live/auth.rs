@@ -1,8 +1,9 @@
-//! Verifies credentials other than shoal's own API keys (tokens, passwords, signatures and certificates), and calls external authorization
-//! services.
+//! Verifies credentials other than shoal's own API keys (tokens, passwords, signatures and
+//! certificates), and calls external authorization services.
 //!
-//! [`request::identify`](crate::request) calls the authentication providers of a route. A check that needs only data in memory completes at
-//! once. Other checks wait for a token issuer's signing keys, a slow password hash or an external service.
+//! [`request::identify`](crate::request) calls the authentication providers of a route. A check
+//! that needs only data in memory completes at once. Other checks wait for a token issuer's signing
+//! keys, a slow password hash or an external service.
 
 mod client_certificate;
 mod external;
@@ -45,7 +46,8 @@ use std::{
     time::SystemTime,
 };
 
-/// The method by which an authentication provider verifies credentials, with its runtime state such as keys or a password file.
+/// The method by which an authentication provider verifies credentials, with its runtime state such
+/// as keys or a password file.
 pub enum LiveAuthMethod {
     ApiKey,
     Token(Arc<Issuer>),
@@ -57,7 +59,8 @@ pub enum LiveAuthMethod {
     Login(Arc<LiveLogin>),
 }
 
-/// Why an authentication provider cannot be set up: bad TLS settings, an unreadable file, or invalid content.
+/// Why an authentication provider cannot be set up: bad TLS settings, an unreadable file, or
+/// invalid content.
 #[derive(Debug)]
 pub enum AuthSetupError {
     Tls(TlsError),
@@ -100,7 +103,8 @@ impl LiveAuthMethod {
         }
     }
 
-    /// Reads the files of a provider. Keys and verified credentials of the previous revision stay in use if nothing about them has changed.
+    /// Reads the files of a provider. Keys and verified credentials of the previous revision stay
+    /// in use if nothing about them has changed.
     pub fn prepare(
         provider: &AuthProvider,
         previous: Option<&LiveProvider>,

@@ -1,5 +1,5 @@
-//! The bans of a node, shared by requests, peers and operators. `cluster::bans` decides which callers are banned; this module finds the
-//! bans that apply to a request.
+//! The bans of a node, shared by requests, peers and operators. `cluster::bans` decides which
+//! callers are banned; this module finds the bans that apply to a request.
 
 mod saved;
 mod trial;
@@ -34,14 +34,16 @@ pub struct Bans {
     table: RwLock<BanTable>,
     /// Whether the ban table has entries. It spares requests the lock while the table is empty.
     is_used: AtomicBool,
-    /// Whether lookups also have to check [`TrialBans`], the bans caused by a configuration that is still being tried out.
+    /// Whether lookups also have to check [`TrialBans`], the bans caused by a configuration that is
+    /// still being tried out.
     is_on_trial: AtomicBool,
     members: arc_swap::ArcSwap<BTreeSet<IpAddr>>,
     /// Notified when there are strikes or bans to report to peers or operators.
     pub changed: Notify,
     /// Notified when the ban table has changed and has to be saved.
     unsaved: Notify,
-    /// The state of the ban table when it was last saved. Comparing with it avoids writing an unchanged table.
+    /// The state of the ban table when it was last saved. Comparing with it avoids writing an
+    /// unchanged table.
     written: tokio::sync::Mutex<(u64, usize)>,
 }
 
@@ -49,7 +51,8 @@ pub struct Bans {
 pub struct BanSettings {
     pub rules: Vec<Arc<BanRule>>,
     trusted_proxies: Vec<IpNet>,
-    /// The bans caused by a draft configuration that this node is trying out. `None` if no draft is being tried out.
+    /// The bans caused by a draft configuration that this node is trying out. `None` if no draft is
+    /// being tried out.
     pub trial: ArcSwapOption<TrialBans>,
 }
 
@@ -57,7 +60,8 @@ pub struct BanSettings {
 #[derive(Clone, Copy)]
 pub struct BanCaller<'a> {
     pub(crate) address: IpAddr,
-    /// Whether bans of the caller's IP address apply to this request. If not, only bans of its client are looked up.
+    /// Whether bans of the caller's IP address apply to this request. If not, only bans of its
+    /// client are looked up.
     pub(crate) is_address_judged: bool,
     pub(crate) client: Option<&'a Arc<str>>,
     /// The id of the request's route.
@@ -81,8 +85,8 @@ impl BanSettings {
         }
     }
 
-    /// Pairs a stored ban with its rule. `None` if the ban is by a rule that this configuration does not have, or that now bans clients
-    /// instead of addresses or vice versa.
+    /// Pairs a stored ban with its rule. `None` if the ban is by a rule that this configuration
+    /// does not have, or that now bans clients instead of addresses or vice versa.
     pub fn judge(&self, key: &BanKey, ban: &Ban, now: Instant) -> Option<FoundBan> {
         let is_own = |rule: &&Arc<BanRule>| {
             key.rule.as_ref() == Some(&rule.name)
@@ -191,7 +195,8 @@ impl Bans {
             || self.members.load().contains(&address)
     }
 
-    /// Whether a ban of this address or network would refuse nobody, because all of it is exempt, as trusted proxies are.
+    /// Whether a ban of this address or network would refuse nobody, because all of it is exempt,
+    /// as trusted proxies are.
     pub fn exempts_all_of(&self, settings: &BanSettings, subject: &BanSubject) -> bool {
         subject_network(subject).is_some_and(|banned| {
             settings
@@ -203,7 +208,8 @@ impl Bans {
         })
     }
 
-    /// Records a strike against the caller for each ban rule that counts this response status or error code.
+    /// Records a strike against the caller for each ban rule that counts this response status or
+    /// error code.
     pub(crate) fn count(
         &self,
         settings: &BanSettings,

@@ -1,7 +1,8 @@
 //! Removes cached responses that a purge or a configuration change has invalidated.
 //!
-//! Purges and configuration changes do not visit the cache entries, and a changed route no longer looks up its old cache keys. Without this
-//! sweep, such entries would stay until the cache is full.
+//! Purges and configuration changes do not visit the cache entries, and a changed route no longer
+//! looks up its old cache keys. Without this sweep, such entries would stay until the cache is
+//! full.
 
 use super::current_snapshot::CurrentSnapshot;
 use crate::cache::ResponseCache;
@@ -35,7 +36,8 @@ async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Ar
                 .served_routes()
                 .filter_map(|live| live.cache.as_ref());
             let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).collect();
-            // A route that is unknown here has been removed, or belongs to another node of the region.
+            // A route that is unknown here has been removed, or belongs to another node of the
+            // region.
             cache.sweep(|response| {
                 response.began >= *since.get(&response.tags[0]).unwrap_or(&changed)
             });

@@ -1,5 +1,5 @@
-//! Counts open connections: in total, for each listener and for each address. Counts change when a connection opens or closes, never for a
-//! request.
+//! Counts open connections: in total, for each listener and for each address. Counts change when a
+//! connection opens or closes, never for a request.
 
 use crate::{
     live::listeners::LiveListener,
@@ -27,14 +27,15 @@ pub(crate) struct ConnectionCountLimits {
     pub(crate) per_address: usize,
 }
 
-/// The key of the per-address connection limit. An IPv6 address counts as its /64 network, because a caller usually controls the whole
-/// network.
+/// The key of the per-address connection limit. An IPv6 address counts as its /64 network, because
+/// a caller usually controls the whole network.
 type AddressKey = [u8; 17];
 
 #[derive(Default)]
 pub struct ConnectionCounts {
     total: AtomicUsize,
-    /// The number of open connections by address. Addresses without any are removed, so it has at most `total` entries.
+    /// The number of open connections by address. Addresses without any are removed, so it has at
+    /// most `total` entries.
     addresses: Mutex<HashMap<AddressKey, usize>>,
     full_address_log: Mutex<LogThrottle<{ LOG_INTERVAL.as_secs() }>>,
     /// Requests that a panic has ended.
@@ -49,7 +50,8 @@ pub(crate) struct CountedConnection {
 }
 
 impl ConnectionCounts {
-    /// Counts a panic if the thread is unwinding. To be called for a request that ends without a response.
+    /// Counts a panic if the thread is unwinding. To be called for a request that ends without a
+    /// response.
     #[cold]
     pub(crate) fn count_if_panicking(&self) {
         self.panics
@@ -87,8 +89,8 @@ impl ConnectionCounts {
         self.total.load(Relaxed)
     }
 
-    /// Logs a connection that the limit per address has refused. Behind a load balancer that hides client addresses, this limit refuses all
-    /// callers, and they see only a closed connection.
+    /// Logs a connection that the limit per address has refused. Behind a load balancer that hides
+    /// client addresses, this limit refuses all callers, and they see only a closed connection.
     fn log_full_address(&self, address: IpAddr, limit: usize, now: Instant) {
         let Some(unlogged) = lock(&self.full_address_log).admit(now) else {
             return;

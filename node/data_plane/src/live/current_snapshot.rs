@@ -15,18 +15,21 @@ pub struct CurrentSnapshot {
     changes: watch::Sender<()>,
 }
 
-/// One worker's handle to the prepared configuration. Only that worker writes its reference count, which has a cache line of its own.
+/// One worker's handle to the prepared configuration. Only that worker writes its reference count,
+/// which has a cache line of its own.
 #[repr(align(64))]
 pub(crate) struct WorkerSnapshot {
     whole: Arc<Snapshot>,
     reporting: Arc<WorkerReportSettings>,
 }
 
-/// The settings for logging and tracing requests, behind a reference count that only one worker writes, as in [`WorkerSnapshot`].
+/// The settings for logging and tracing requests, behind a reference count that only one worker
+/// writes, as in [`WorkerSnapshot`].
 #[repr(align(64))]
 pub(crate) struct WorkerReportSettings(Arc<ReportSettings>);
 
-/// A request's reference to the prepared configuration: all of it, or only the settings for logging and tracing the request.
+/// A request's reference to the prepared configuration: all of it, or only the settings for logging
+/// and tracing the request.
 #[derive(Clone)]
 pub(crate) enum RequestSnapshot {
     Whole(Arc<WorkerSnapshot>),
@@ -34,8 +37,9 @@ pub(crate) enum RequestSnapshot {
 }
 
 impl RequestSnapshot {
-    /// Releases the request's configuration snapshot, except the settings for logs, traces and bans. To be called once the request needs
-    /// only its own route: its response may stream for days, and would otherwise keep all routes of that configuration in memory.
+    /// Releases the request's configuration snapshot, except the settings for logs, traces and
+    /// bans. To be called once the request needs only its own route: its response may stream for
+    /// days, and would otherwise keep all routes of that configuration in memory.
     pub(crate) fn keep_only_for_report(&mut self) {
         if let Self::Whole(snapshot) = self {
             *self = Self::ForReport(snapshot.reporting.clone());
@@ -83,7 +87,8 @@ impl CurrentSnapshot {
         }
     }
 
-    /// Returns the current configuration snapshot for brief use. Code that waits uses [`CurrentSnapshot::load_full`].
+    /// Returns the current configuration snapshot for brief use. Code that waits uses
+    /// [`CurrentSnapshot::load_full`].
     pub fn load(&self) -> Guard<Arc<Snapshot>> {
         self.snapshot.load()
     }

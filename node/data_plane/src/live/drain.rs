@@ -1,8 +1,10 @@
-//! Drains a node or a listener in three stages, which every connection can observe: announced, closed and aborted.
+//! Drains a node or a listener in three stages, which every connection can observe: announced,
+//! closed and aborted.
 //!
-//! In the announced stage, a listener still accepts connections and serves requests, but closes each connection after its next response, so
-//! that callers and load balancers can move to other nodes. In the closed stage, it stops accepting and closes idle connections. In the
-//! aborted stage, it drops the requests that are still in flight.
+//! In the announced stage, a listener still accepts connections and serves requests, but closes
+//! each connection after its next response, so that callers and load balancers can move to other
+//! nodes. In the closed stage, it stops accepting and closes idle connections. In the aborted
+//! stage, it drops the requests that are still in flight.
 
 use std::{
     pin::pin,
@@ -46,13 +48,15 @@ impl DrainState {
         self.stage() >= DrainStage::Announced
     }
 
-    /// Advances the drain to `stage` and wakes the tasks that wait for a change. The drain never returns to an earlier stage.
+    /// Advances the drain to `stage` and wakes the tasks that wait for a change. The drain never
+    /// returns to an earlier stage.
     pub fn advance(&self, stage: DrainStage) {
         self.stage.fetch_max(stage as u8, SeqCst);
         self.changed.notify_waiters();
     }
 
-    /// Resolves at the next change of the drain stage. Poll it once before reading [`DrainState::stage`], so that no change is missed.
+    /// Resolves at the next change of the drain stage. Poll it once before reading
+    /// [`DrainState::stage`], so that no change is missed.
     pub(crate) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }

@@ -1,5 +1,6 @@
-//! Monitors endpoints while a node tries out a draft configuration. It detects two things that the routes' response counts do not show:
-//! requests that get no response, and failures of requests that began before the trial. It only reads existing request counters.
+//! Monitors endpoints while a node tries out a draft configuration. It detects two things that the
+//! routes' response counts do not show: requests that get no response, and failures of requests
+//! that began before the trial. It only reads existing request counters.
 
 use crate::{live::snapshot::Snapshot, outbound::upstream::Upstreams};
 use actors::service::{EndpointState, RequestCounts};
@@ -11,17 +12,18 @@ use std::{
     sync::Arc,
 };
 
-/// The most endpoints with unanswered requests that are reported while a draft configuration is tried out.
+/// The most endpoints with unanswered requests that are reported while a draft configuration is
+/// tried out.
 const WAITING_MAX: usize = 200;
 
 pub struct EndpointWatch {
     /// The services that the configuration on trial changes, or whose routes it changes.
     services: BTreeSet<ServiceName>,
-    /// The endpoints that got requests before the node began to try out the draft configuration, also under earlier revisions. The key is
-    /// the memory address of the endpoint's state.
+    /// The endpoints that got requests before the node began to try out the draft configuration,
+    /// also under earlier revisions. The key is the memory address of the endpoint's state.
     known: HashMap<usize, KnownEndpoint>,
-    /// For each of `services`, the histogram of its response times before the draft configuration was tried out. See
-    /// [`WaitingEndpoint::usual`].
+    /// For each of `services`, the histogram of its response times before the draft configuration
+    /// was tried out. See [`WaitingEndpoint::usual`].
     durations: BTreeMap<ServiceName, [u64; 18]>,
 }
 
@@ -29,8 +31,8 @@ struct KnownEndpoint {
     service: ServiceName,
     state: Arc<EndpointState>,
     before: Progress,
-    /// Whether routes led to the endpoint right before the draft configuration was tried out. If not, its earlier requests came from an
-    /// older configuration revision.
+    /// Whether routes led to the endpoint right before the draft configuration was tried out. If
+    /// not, its earlier requests came from an older configuration revision.
     was_used: bool,
     /// Requests that were in flight before the draft configuration was served.
     earlier_requests: u64,
@@ -42,22 +44,26 @@ struct Progress {
     in_flight: u64,
 }
 
-/// An endpoint that has not answered all requests that were sent to it while a new configuration is on trial.
+/// An endpoint that has not answered all requests that were sent to it while a new configuration is
+/// on trial.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WaitingEndpoint {
     pub service: String,
     pub endpoint: String,
-    /// The number of requests sent to the endpoint since the node began to try out the draft configuration.
+    /// The number of requests sent to the endpoint since the node began to try out the draft
+    /// configuration.
     pub sent: u64,
-    /// The endpoint's responses and failures since the configuration's trial began. A request whose caller has given up is neither.
+    /// The endpoint's responses and failures since the configuration's trial began. A request whose
+    /// caller has given up is neither.
     pub ended: u64,
-    /// Requests that were in flight at the endpoint when the node began to try out the draft configuration, if the endpoint was in use.
+    /// Requests that were in flight at the endpoint when the node began to try out the draft
+    /// configuration, if the endpoint was in use.
     pub in_flight_before: u64,
     /// Whether the endpoint gets requests only because of the draft configuration.
     pub is_new: bool,
-    /// The service's response times before the draft configuration went on trial, as a cumulative histogram with the buckets used for
-    /// request durations.
+    /// The service's response times before the draft configuration went on trial, as a cumulative
+    /// histogram with the buckets used for request durations.
     pub usual: [u64; 18],
 }
 
@@ -85,8 +91,8 @@ fn has_endpoint(snapshot: &Snapshot, service: &ServiceName, state: &Arc<Endpoint
 }
 
 impl EndpointWatch {
-    /// Records the endpoints' counters. To be called right before a draft configuration is served. `used` has the services to which routes
-    /// lead until then.
+    /// Records the endpoints' counters. To be called right before a draft configuration is served.
+    /// `used` has the services to which routes lead until then.
     pub fn begin(
         served: &Snapshot,
         upstreams: &Upstreams,
@@ -127,16 +133,16 @@ impl EndpointWatch {
         }
     }
 
-    /// Counts the requests sent to endpoints since the call of `begin` as belonging to the previous configuration. To be called right after
-    /// the node has switched to the draft configuration.
+    /// Counts the requests sent to endpoints since the call of `begin` as belonging to the previous
+    /// configuration. To be called right after the node has switched to the draft configuration.
     pub fn switched(&mut self) {
         for it in self.known.values_mut() {
             it.earlier_requests += it.state.picks().saturating_sub(it.before.counts.picks);
         }
     }
 
-    /// Returns the endpoints that have not answered all requests sent under the draft configuration, those with the most open requests
-    /// first.
+    /// Returns the endpoints that have not answered all requests sent under the draft
+    /// configuration, those with the most open requests first.
     pub fn waiting(&self, draft: &Snapshot) -> Vec<WaitingEndpoint> {
         let mut waiting = Vec::new();
         for live in self.services.iter().filter_map(|name| draft.service(name)) {
@@ -151,7 +157,8 @@ impl EndpointWatch {
                 }));
                 let was_used = known.is_some_and(|known| known.was_used);
                 let in_flight_before = if was_used { before.in_flight } else { 0 };
-                // One that had requests then and has answered nothing since does not hang because of the draft.
+                // One that had requests then and has answered nothing since does not hang because
+                // of the draft.
                 let has_hung_before =
                     in_flight_before > 0 && now.successes <= before.counts.successes;
                 if sent > ended && !has_hung_before {
@@ -176,7 +183,8 @@ impl EndpointWatch {
         waiting
     }
 
-    /// Counts, by service, the failures during a configuration's trial that may belong to requests from before it. Zero counts are omitted.
+    /// Counts, by service, the failures during a configuration's trial that may belong to requests
+    /// from before it. Zero counts are omitted.
     pub fn earlier_failures(&self, draft: &Snapshot) -> BTreeMap<ServiceName, u64> {
         let mut failures = BTreeMap::new();
         for known in self.known.values() {
@@ -198,15 +206,15 @@ impl EndpointWatch {
     }
 }
 
-/// Counts the new failures of the kinds that end a long wait, such as timeouts. An endpoint's other failures are blamed on the draft
-/// configuration.
+/// Counts the new failures of the kinds that end a long wait, such as timeouts. An endpoint's other
+/// failures are blamed on the draft configuration.
 fn late_failures(before: RequestCounts, now: RequestCounts) -> u64 {
     let late = |it: RequestCounts| it.timeouts + it.resets + it.connects + it.gateway_failures;
     late(now).saturating_sub(late(before))
 }
 
-/// Counts the endpoint's requests that have ended without success between two readings of its counters, including those ended by a deadline
-/// that does not count as the endpoint's failure.
+/// Counts the endpoint's requests that have ended without success between two readings of its
+/// counters, including those ended by a deadline that does not count as the endpoint's failure.
 fn unsuccessful(before: Progress, now: Progress) -> u64 {
     let ended =
         (before.in_flight + now.counts.picks).saturating_sub(before.counts.picks + now.in_flight);

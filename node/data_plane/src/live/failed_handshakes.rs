@@ -1,6 +1,8 @@
-//! Records the reasons for a listener's recent TLS handshake failures, and decides which failures are logged.
+//! Records the reasons for a listener's recent TLS handshake failures, and decides which failures
+//! are logged.
 //!
-//! Any caller can make a handshake fail, so both the memory and the number of log lines are bounded.
+//! Any caller can make a handshake fail, so both the memory and the number of log lines are
+//! bounded.
 
 use crate::telemetry::log_throttle::LogThrottle;
 use std::{
@@ -9,7 +11,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// How many failed handshakes are kept, and how many different reasons are logged within `LOG_INTERVAL`.
+/// How many failed handshakes are kept, and how many different reasons are logged within
+/// `LOG_INTERVAL`.
 const FAILURES_MAX: usize = 8;
 
 /// The minimum time between two log lines about TLS handshakes that failed for the same reason.
@@ -26,12 +29,14 @@ pub struct FailedHandshake {
 pub struct FailedHandshakes {
     /// The most recent failed handshakes, the oldest first.
     recent: VecDeque<FailedHandshake>,
-    /// The reasons of failed TLS handshakes that were logged last. A slot is free for any reason once its interval is over.
+    /// The reasons of failed TLS handshakes that were logged last. A slot is free for any reason
+    /// once its interval is over.
     logged: [(String, LogThrottle<{ LOG_INTERVAL.as_secs() }>); FAILURES_MAX],
 }
 
 impl FailedHandshakes {
-    /// Stores a failed TLS handshake in the listener's list of recent ones. If the list is full, the oldest is dropped.
+    /// Stores a failed TLS handshake in the listener's list of recent ones. If the list is full,
+    /// the oldest is dropped.
     pub(crate) fn keep(&mut self, failure: FailedHandshake) {
         if self.recent.len() == FAILURES_MAX {
             self.recent.pop_front();

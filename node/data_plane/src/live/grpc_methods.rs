@@ -1,4 +1,5 @@
-//! Loads the method definitions of a gRPC service, either from configured files or from the service itself by gRPC reflection.
+//! Loads the method definitions of a gRPC service, either from configured files or from the service
+//! itself by gRPC reflection.
 
 use crate::{
     live::grpc_reflection::ReflectedMethods,
@@ -20,12 +21,14 @@ use std::{
     sync::{Arc, Once},
 };
 
-/// The source of a service's gRPC method definitions, which are needed to transcode JSON requests to gRPC.
+/// The source of a service's gRPC method definitions, which are needed to transcode JSON requests
+/// to gRPC.
 pub enum GrpcMethods {
     /// The methods come from the files that the configuration names.
     Defined {
         transcoder: Arc<Transcoder>,
-        /// Ensures that HTTP paths which could not be mapped to gRPC methods are logged once for each configuration revision.
+        /// Ensures that HTTP paths which could not be mapped to gRPC methods are logged once for
+        /// each configuration revision.
         logged: Once,
     },
     /// The service's gRPC methods are not known, so only calls with binary messages are translated.
@@ -35,7 +38,8 @@ pub enum GrpcMethods {
 }
 
 impl GrpcMethods {
-    /// Loads a service's gRPC methods from files, or prepares to get them by reflection. Blocks on files.
+    /// Loads a service's gRPC methods from files, or prepares to get them by reflection. Blocks on
+    /// files.
     pub(crate) fn prepare(
         settings: &GrpcTranscoding,
         service: &ServiceConfig,
@@ -71,8 +75,9 @@ impl GrpcMethods {
         Ok(Self::Reflected(same.cloned().unwrap_or_else(prepare)))
     }
 
-    /// Logs once the HTTP paths that could not be mapped to gRPC methods, or repeats the gRPC reflection request. To be called when the
-    /// configuration goes live, and when the service's endpoints have changed.
+    /// Logs once the HTTP paths that could not be mapped to gRPC methods, or repeats the gRPC
+    /// reflection request. To be called when the configuration goes live, and when the service's
+    /// endpoints have changed.
     pub(crate) fn activate(&self, service: &ServiceName) {
         match self {
             Self::Defined { transcoder, logged } => {
@@ -91,8 +96,9 @@ impl GrpcMethods {
         }
     }
 
-    /// Describes for operators which gRPC method an HTTP request is transcoded to, or why there is none. `None` if the request is gRPC
-    /// already, or the service has no source of method definitions.
+    /// Describes for operators which gRPC method an HTTP request is transcoded to, or why there is
+    /// none. `None` if the request is gRPC already, or the service has no source of method
+    /// definitions.
     pub fn explain_call(
         &self,
         method: &Method,
@@ -117,7 +123,8 @@ impl GrpcMethods {
         )
     }
 
-    /// Returns the transcoder for the service's methods. `None` if the service has not described its methods yet.
+    /// Returns the transcoder for the service's methods. `None` if the service has not described
+    /// its methods yet.
     pub fn transcoder(&self) -> Option<Arc<Transcoder>> {
         match self {
             Self::Defined { transcoder, .. } => Some(transcoder.clone()),
@@ -127,9 +134,10 @@ impl GrpcMethods {
     }
 }
 
-/// Loads the gRPC definitions of a service that a configuration document defines. An import in a `.proto` file may name any path, and the
-/// compiler's errors quote what it reads. So a file on the node that the document may not access is treated as missing, and the import is
-/// looked for in the next directory.
+/// Loads the gRPC definitions of a service that a configuration document defines. An import in a
+/// `.proto` file may name any path, and the compiler's errors quote what it reads. So a file on the
+/// node that the document may not access is treated as missing, and the import is looked for in the
+/// next directory.
 fn load_for_document(
     settings: &GrpcTranscoding,
     document: &str,
@@ -153,7 +161,8 @@ fn load_for_document(
                 Err(io::ErrorKind::NotFound.into())
             }
         };
-    // All files go through `read`, which notes them, so that a change of one prepares the service again.
+    // All files go through `read`, which notes them, so that a change of one prepares the service
+    // again.
     let read_allowed = |path: &Path| {
         if gateway.carried.covers(path) {
             read(path)

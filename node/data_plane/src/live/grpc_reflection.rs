@@ -1,7 +1,9 @@
-//! Fetches method definitions by gRPC server reflection, for services with `grpc = { reflection = true }`.
+//! Fetches method definitions by gRPC server reflection, for services with
+//! `grpc = { reflection = true }`.
 //!
-//! A background task queries an endpoint when the service is configured, after each reload, when a caller requests an unknown method, and
-//! once a minute. The definitions are saved in the node's `state_dir`, so that a node can start while the endpoints are down.
+//! A background task queries an endpoint when the service is configured, after each reload, when a
+//! caller requests an unknown method, and once a minute. The definitions are saved in the node's
+//! `state_dir`, so that a node can start while the endpoints are down.
 
 use crate::{
     live::{
@@ -38,12 +40,13 @@ use tokio::sync::Notify;
 /// The timeout of each reflection call.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first wait after a failed gRPC reflection request. It doubles with each failure, up to `RETRY_MAX`.
+/// The first wait after a failed gRPC reflection request. It doubles with each failure, up to
+/// `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// The longest interval between successful gRPC reflection requests. Only this polling detects a field that was added to a message; until
-/// then, transcoded responses lack the field.
+/// The longest interval between successful gRPC reflection requests. Only this polling detects a
+/// field that was added to a message; until then, transcoded responses lack the field.
 const REFRESH: Duration = Duration::from_secs(60);
 
 /// The limit on endpoints that one attempt at gRPC reflection tries before it backs off.
@@ -52,12 +55,15 @@ const ENDPOINTS_MAX: usize = 3;
 /// The gRPC status code for an unknown method.
 const UNIMPLEMENTED: u32 = 12;
 
-/// The method definitions that a service has reported by gRPC reflection. They outlive the task that requests them.
+/// The method definitions that a service has reported by gRPC reflection. They outlive the task
+/// that requests them.
 pub struct ReflectedMethods {
     settings: GrpcTranscoding,
-    /// The file that keeps the reflected gRPC definitions for the next start. `None` without a `state_dir`.
+    /// The file that keeps the reflected gRPC definitions for the next start. `None` without a
+    /// `state_dir`.
     file: Option<PathBuf>,
-    /// The transcoder for the reflected methods. `None` until the service has answered for the first time.
+    /// The transcoder for the reflected methods. `None` until the service has answered for the
+    /// first time.
     transcoder: ArcSwapOption<Transcoder>,
     state: Mutex<ReflectionState>,
     wanted: Notify,
@@ -83,7 +89,8 @@ impl ReflectedMethods {
         }
     }
 
-    /// Starts with the reflected gRPC definitions that an earlier run has saved, if any. Blocks on that file.
+    /// Starts with the reflected gRPC definitions that an earlier run has saved, if any. Blocks on
+    /// that file.
     pub(crate) fn prepare(
         settings: &GrpcTranscoding,
         service: &ServiceName,
@@ -134,7 +141,8 @@ impl ReflectedMethods {
         lock(&self.state)
     }
 
-    /// Builds a transcoder from an encoded descriptor set and uses it from now on. Returns false if these definitions are already in use.
+    /// Builds a transcoder from an encoded descriptor set and uses it from now on. Returns false if
+    /// these definitions are already in use.
     fn adopt(&self, definitions: Vec<u8>) -> Result<bool, ReflectionError> {
         if self.state().definitions == definitions && self.transcoder.load().is_some() {
             return Ok(false);
@@ -147,7 +155,8 @@ impl ReflectedMethods {
     }
 }
 
-/// The task that fetches a service's method definitions from its endpoints by gRPC reflection, for as long as the service is configured.
+/// The task that fetches a service's method definitions from its endpoints by gRPC reflection, for
+/// as long as the service is configured.
 pub(crate) struct ReflectionTask {
     pub(crate) service: ServiceName,
     pub(crate) methods: Arc<ReflectedMethods>,
@@ -182,7 +191,8 @@ impl BackgroundTask for ReflectionTask {
                     Ok(_) => {
                         self.methods.state().error = None;
                         retries.reset();
-                        // Callers that try unknown paths do not have the service asked all the time.
+                        // Callers that try unknown paths do not have the service asked all the
+                        // time.
                         tokio::time::sleep(RETRY_MIN).await;
                         let _ = tokio::time::timeout(REFRESH, self.methods.wanted.notified()).await;
                     }

@@ -22,7 +22,8 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The listeners by name and configured address. The sender tells the accepting task which listener it serves.
+/// The listeners by name and configured address. The sender tells the accepting task which listener
+/// it serves.
 pub(crate) type ListenerMap =
     BTreeMap<(ListenerName, SocketAddr), watch::Sender<Arc<LiveListener>>>;
 
@@ -35,7 +36,8 @@ pub struct Listeners {
     pub admin_tls: ArcSwapOption<ServerTls>,
 }
 
-/// A bound address and the settings for its connections. The address stays the same; a revision may change the settings.
+/// A bound address and the settings for its connections. The address stays the same; a revision may
+/// change the settings.
 pub struct LiveListener {
     pub name: ListenerName,
     pub address: SocketAddr,
@@ -44,7 +46,8 @@ pub struct LiveListener {
     pub metrics: ListenerMetrics,
     /// The number of open connections.
     pub open_connections: AtomicUsize,
-    /// Whether connections may still arrive. False once the listener is closed and everything in its backlog is accepted.
+    /// Whether connections may still arrive. False once the listener is closed and everything in
+    /// its backlog is accepted.
     pub is_accepting: AtomicBool,
     pub failed_handshakes: Mutex<FailedHandshakes>,
 }
@@ -52,7 +55,8 @@ pub struct LiveListener {
 pub struct ListenerSettings {
     pub listener: Arc<config::ListenerConfig>,
     pub tls: Option<Arc<ServerTls>>,
-    /// A hash of the files that `tls` was made from. If they have not changed, a reload keeps `tls` and its sessions.
+    /// A hash of the files that `tls` was made from. If they have not changed, a reload keeps `tls`
+    /// and its sessions.
     pub tls_fingerprint: u64,
 }
 

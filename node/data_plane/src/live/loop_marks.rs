@@ -1,8 +1,10 @@
 //! Detects forwarding loops: requests that this node has already forwarded on the same route.
 //!
-//! An endpoint may be the gateway itself, or lead back to it, and a request would then loop until connections or memory run out. So every
-//! forwarded request carries a mark in the `CDN-Loop` header (RFC 8586), which proxies pass on. A mark identifies the combination of node,
-//! listener and route, so a request may pass through a node several times if it uses a different route or listener each time.
+//! An endpoint may be the gateway itself, or lead back to it, and a request would then loop until
+//! connections or memory run out. So every forwarded request carries a mark in the `CDN-Loop`
+//! header (RFC 8586), which proxies pass on. A mark identifies the combination of node, listener
+//! and route, so a request may pass through a node several times if it uses a different route or
+//! listener each time.
 
 use crate::{live::snapshot::finish_mixed, outbound::added_headers::CDN_LOOP};
 use config::{ListenerName, RouteId};
@@ -10,8 +12,8 @@ use fnv::FnvHasher;
 use http::{HeaderMap, HeaderValue};
 use std::{hash::Hasher, sync::OnceLock};
 
-/// A route's `CDN-Loop` values for detecting forwarding loops, one for each listener. Each is created for its first request, because there
-/// may be very many routes.
+/// A route's `CDN-Loop` values for detecting forwarding loops, one for each listener. Each is
+/// created for its first request, because there may be very many routes.
 #[derive(Clone)]
 pub struct LoopMarks {
     /// The hash of the node and the route, from which the route's `CDN-Loop` values are derived.
@@ -40,7 +42,8 @@ impl LoopMarks {
         }
     }
 
-    /// Whether a request on this listener carries this route's `CDN-Loop` value, which means that it is in a forwarding loop.
+    /// Whether a request on this listener carries this route's `CDN-Loop` value, which means that
+    /// it is in a forwarding loop.
     pub(crate) fn are_in(&self, headers: &HeaderMap, listener: &ListenerName) -> bool {
         let own = self.of(listener);
         let mut ids = headers
@@ -55,7 +58,8 @@ impl LoopMarks {
         })
     }
 
-    /// Returns the `CDN-Loop` value that is added to this listener's forwarded requests, in addition to those of other proxies.
+    /// Returns the `CDN-Loop` value that is added to this listener's forwarded requests, in
+    /// addition to those of other proxies.
     pub fn of(&self, listener: &ListenerName) -> &HeaderValue {
         let mut mark = self.first.get_or_init(|| self.new_mark(listener));
         while mark.listener != *listener {

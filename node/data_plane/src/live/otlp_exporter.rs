@@ -24,7 +24,8 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// How long a failed export is reported as a problem if nothing more is sent. The collector may be gone from the configuration.
+/// How long a failed export is reported as a problem if nothing more is sent. The collector may be
+/// gone from the configuration.
 const PROBLEM_LASTS: Duration = Duration::from_secs(45);
 
 /// The shortest wait between two attempts to send the same telemetry to the OTLP collector.
@@ -34,13 +35,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The longest pause that a collector can ask for.
 const PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// How long a batch of telemetry is retried. It is then dropped, so that newer items get their turn.
+/// How long a batch of telemetry is retried. It is then dropped, so that newer items get their
+/// turn.
 const GIVE_UP: Duration = Duration::from_secs(60);
 
 /// The limit on how much of a collector's answer is read, in bytes.
 const ANSWER_MAX: usize = 64 << 10;
 
-/// Sends the telemetry of one export queue to the OTLP collector that the current configuration names.
+/// Sends the telemetry of one export queue to the OTLP collector that the current configuration
+/// names.
 pub struct OtlpExporter {
     queue: Arc<ExportQueue>,
     snapshot: Arc<CurrentSnapshot>,
@@ -93,7 +96,8 @@ impl OtlpExporter {
         }
     }
 
-    /// Sends the telemetry that is still queued when the node shuts down. The calling function has to limit the time.
+    /// Sends the telemetry that is still queued when the node shuts down. The calling function has
+    /// to limit the time.
     pub async fn finish(&self) {
         self.is_ending.send_replace(true);
         self.send_all().await;
@@ -106,7 +110,8 @@ impl OtlpExporter {
         }
     }
 
-    /// Sends a batch to the OTLP collector, and retries until the batch is accepted, refused or too old.
+    /// Sends a batch to the OTLP collector, and retries until the batch is accepted, refused or too
+    /// old.
     async fn send(&self, batch: &Batch) {
         let world = &*self.outbound.world;
         let begun = self.outbound.world.now();
@@ -189,7 +194,8 @@ impl OtlpExporter {
         }
     }
 
-    /// Writes a log line and adds a node event about the export of telemetry to this OTLP collector.
+    /// Writes a log line and adds a node event about the export of telemetry to this OTLP
+    /// collector.
     fn tell(&self, collector: &Collector, what: &'static str, text: String) {
         let about = format!(
             "{} to {}",

@@ -1,9 +1,10 @@
-//! Load shedding: a node refuses requests and connections to protect itself when it is near its memory limit or its worker threads are
-//! overloaded.
+//! Load shedding: a node refuses requests and connections to protect itself when it is near its
+//! memory limit or its worker threads are overloaded.
 //!
-//! `memory_steps.rs` and `worker_delay.rs` compute the shedding levels, and `memory_files.rs` reads the kernel's memory statistics.
-//! `watch.rs` runs all three and publishes the levels here, in one atomic word that requests and connections only read. The admin API and
-//! connections to peers are exempt. `request/admit/pressure.rs` refuses the requests, and `listener.rs` the connections.
+//! `memory_steps.rs` and `worker_delay.rs` compute the shedding levels, and `memory_files.rs` reads
+//! the kernel's memory statistics. `watch.rs` runs all three and publishes the levels here, in one
+//! atomic word that requests and connections only read. The admin API and connections to peers are
+//! exempt. `request/admit/pressure.rs` refuses the requests, and `listener.rs` the connections.
 
 mod episode;
 mod memory_files;
@@ -25,11 +26,12 @@ use std::{
 };
 use tokio::sync::{Notify, futures::Notified, oneshot};
 
-/// The most connections kept open for health checks while the node refuses other new connections. This is many times the number that a
-/// listener accepts before it yields to other tasks.
+/// The most connections kept open for health checks while the node refuses other new connections.
+/// This is many times the number that a listener accepts before it yields to other tasks.
 const SPARE_CONNECTIONS_MAX: usize = 160;
 
-/// The level of load shedding: how much a node refuses under memory or CPU pressure. Each step includes those before it.
+/// The level of load shedding: how much a node refuses under memory or CPU pressure. Each step
+/// includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct PressureStep(u8);
 
@@ -37,14 +39,16 @@ impl PressureStep {
     pub(crate) const NONE: Self = Self(0);
     pub(crate) const BACKGROUND: Self = Self(1);
     pub(crate) const LOW: Self = Self(2);
-    /// The load shedding step that refuses all requests of normal importance. Each step from `LOW` up to it refuses another tenth of them.
+    /// The load shedding step that refuses all requests of normal importance. Each step from `LOW`
+    /// up to it refuses another tenth of them.
     pub(crate) const NORMAL: Self = Self(12);
     pub(crate) const CONNECTIONS: Self = Self(13);
-    /// The load shedding level that refuses critical requests too, and cuts off transfers that need more memory.
+    /// The load shedding level that refuses critical requests too, and cuts off transfers that need
+    /// more memory.
     pub(crate) const EVERYTHING: Self = Self(14);
 
-    /// Whether this load shedding level refuses a request of this importance. `random` chooses among normal requests where only some are
-    /// refused.
+    /// Whether this load shedding level refuses a request of this importance. `random` chooses
+    /// among normal requests where only some are refused.
     pub(crate) fn refuses(self, importance: Importance, random: u64) -> bool {
         match importance {
             Importance::Background => self >= Self::BACKGROUND,
@@ -60,7 +64,8 @@ impl PressureStep {
 pub struct Pressure {
     pub(crate) memory: PressureStep,
     pub(crate) workers: PressureStep,
-    /// A counter that changes whenever connections have to check whether they hold memory for a stalled caller.
+    /// A counter that changes whenever connections have to check whether they hold memory for a
+    /// stalled caller.
     pub(crate) sweep: u16,
 }
 
@@ -99,8 +104,8 @@ pub struct NodePressure {
     word: AtomicU32,
     swept: Notify,
     refused_requests: AtomicU64,
-    /// One sender for each connection that an overloaded node has accepted in case it is a health check, the oldest first. Dropping a
-    /// sender tells its connection to make room.
+    /// One sender for each connection that an overloaded node has accepted in case it is a health
+    /// check, the oldest first. Dropping a sender tells its connection to make room.
     spare_connections: Mutex<VecDeque<oneshot::Sender<()>>>,
 }
 
@@ -110,8 +115,8 @@ impl NodePressure {
         Pressure::from_word(self.word.load(SeqCst))
     }
 
-    /// Resolves when connections next have to check for stalled callers. Poll it once before reading [`Pressure::sweep`], so that no check
-    /// is missed.
+    /// Resolves when connections next have to check for stalled callers. Poll it once before
+    /// reading [`Pressure::sweep`], so that no check is missed.
     pub(crate) fn swept(&self) -> Notified<'_> {
         self.swept.notified()
     }
@@ -120,9 +125,9 @@ impl NodePressure {
         self.refused_requests.fetch_add(1, Relaxed);
     }
 
-    /// Gives a new connection one of the slots that an overloaded node keeps for health checks; the result resolves when it has lost the
-    /// slot. If all are taken, the oldest connection loses its slot, because otherwise callers that send nothing would keep health checks
-    /// out.
+    /// Gives a new connection one of the slots that an overloaded node keeps for health checks; the
+    /// result resolves when it has lost the slot. If all are taken, the oldest connection loses its
+    /// slot, because otherwise callers that send nothing would keep health checks out.
     pub(crate) fn take_spare_slot(&self) -> oneshot::Receiver<()> {
         let (place, lost) = oneshot::channel();
         let mut places = lock(&self.spare_connections);
@@ -134,7 +139,8 @@ impl NodePressure {
         lost
     }
 
-    /// Wakes all open connections, so that each checks whether it holds memory for a stalled caller.
+    /// Wakes all open connections, so that each checks whether it holds memory for a stalled
+    /// caller.
     fn sweep(&self) {
         self.update(|pressure| Pressure {
             sweep: pressure.sweep.wrapping_add(1),
@@ -144,7 +150,8 @@ impl NodePressure {
     }
 
     fn update(&self, change: impl Fn(Pressure) -> Pressure) {
-        // An error says that nothing has changed. Nothing is written then, because every worker has the word in its cache.
+        // An error says that nothing has changed. Nothing is written then, because every worker has
+        // the word in its cache.
         let _ = self.word.fetch_update(SeqCst, SeqCst, |word| {
             Some(change(Pressure::from_word(word)).to_word()).filter(|new| *new != word)
         });

@@ -1,4 +1,5 @@
-//! What a service has done that its callers' statuses do not show: failures that a fallback has covered, and refusals of shoal's own key.
+//! What a service has done that its callers' statuses do not show: failures that a fallback has
+//! covered, and refusals of shoal's own key.
 
 use crate::telemetry::{answer_counts::RouteAnswers, outcomes::CounterHandle};
 use cluster::lock;
@@ -13,12 +14,14 @@ use std::{
 /// The number of failures in a row that is a problem.
 const RUN_MIN: u64 = 5;
 
-/// How long a run of failures is a problem without a further request, so that one ends when no route uses the service any more.
+/// How long a run of failures is a problem without a further request, so that one ends when no
+/// route uses the service any more.
 const RUN_KEPT: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Default)]
 pub struct ServiceOutcomes {
-    /// The requests that had a fallback behind this service, in all revisions. Only those that went on count as errors.
+    /// The requests that had a fallback behind this service, in all revisions. Only those that went
+    /// on count as errors.
     before_fallback: Arc<Mutex<RouteAnswers>>,
     pub(crate) counter: CounterHandle,
     pub refused_credentials: FailureRun,
@@ -41,7 +44,8 @@ pub struct Failures {
 }
 
 impl ServiceOutcomes {
-    /// Returns the outcomes for the next revision of the service. The change may have mended it, so no run goes on.
+    /// Returns the outcomes for the next revision of the service. The change may have mended it, so
+    /// no run goes on.
     pub(super) fn for_next_revision(&self) -> Self {
         Self {
             before_fallback: self.before_fallback.clone(),
@@ -53,12 +57,14 @@ impl ServiceOutcomes {
         *lock(&self.before_fallback)
     }
 
-    /// Counts a request that had a fallback behind this service. `failure` is the status for which it went on.
+    /// Counts a request that had a fallback behind this service. `failure` is the status for which
+    /// it went on.
     pub(crate) fn count(&self, failure: Option<u16>) {
         lock(&self.before_fallback).add(failure.unwrap_or(200), 1);
     }
 
-    /// Counts a request that has passed the service over, because it is down. The health of its endpoints reports that as a problem.
+    /// Counts a request that has passed the service over, because it is down. The health of its
+    /// endpoints reports that as a problem.
     pub(crate) fn count_as_down(&self) {
         lock(&self.before_fallback).add(503, 1);
     }

@@ -1,10 +1,12 @@
-//! A snapshot is one configuration revision, prepared for request handling: each route has direct references to its services, limits and
-//! metrics.
+//! A snapshot is one configuration revision, prepared for request handling: each route has direct
+//! references to its services, limits and metrics.
 //!
-//! A snapshot is immutable, except for endpoints that are discovered by name. A request uses the same snapshot from start to finish, so a
-//! reload does not affect the rules for requests in flight.
+//! A snapshot is immutable, except for endpoints that are discovered by name. A request uses the
+//! same snapshot from start to finish, so a reload does not affect the rules for requests in
+//! flight.
 //!
-//! Parts that a new configuration shares with the previous one are reused from the previous snapshot, unless their files have changed.
+//! Parts that a new configuration shares with the previous one are reused from the previous
+//! snapshot, unless their files have changed.
 
 mod closed_routes;
 mod credential_places;
@@ -85,7 +87,8 @@ pub struct Snapshot {
     pub closed: ClosedRoutes,
     pub purge_scopes: PurgeScopes,
     pub reporting: Arc<ReportSettings>,
-    /// Whether a route matches by a header that shoal adds, which then has to be there before the route is known.
+    /// Whether a route matches by a header that shoal adds, which then has to be there before the
+    /// route is known.
     pub(crate) routes_by_added_header: bool,
     /// Whether any route of the configuration has `cache` or `purge`.
     pub uses_cache: bool,
@@ -96,7 +99,8 @@ pub struct Snapshot {
     pub(crate) uses_mcp: bool,
     /// Whether a service exchanges callers' tokens, so that requests have to keep them.
     pub(crate) exchanges_tokens: bool,
-    /// Whether a route with operations matches a path that has a fixed end, and so leaves the other spelling of that end to other routes.
+    /// Whether a route with operations matches a path that has a fixed end, and so leaves the other
+    /// spelling of that end to other routes.
     pub(crate) has_operations_at_fixed_path: bool,
     /// Whether any route of the configuration has a limit, such as a rate limit.
     uses_limits: bool,
@@ -104,18 +108,20 @@ pub struct Snapshot {
     sorted_limits: OnceLock<Vec<LiveLimit>>,
 }
 
-/// How requests are logged, traced and counted for bans. A streamed response keeps only this of its configuration snapshot, so it must not
-/// hold references to other routes.
+/// How requests are logged, traced and counted for bans. A streamed response keeps only this of its
+/// configuration snapshot, so it must not hold references to other routes.
 pub struct ReportSettings {
     pub(crate) log: access_log::AccessLogPolicy,
     pub otlp: OtlpSettings,
     pub(crate) requests: RecentRequestsConfig,
-    /// Whether usage reports list the callers of API versions by IP address if they are not identified as a client.
+    /// Whether usage reports list the callers of API versions by IP address if they are not
+    /// identified as a client.
     pub(crate) keeps_addresses: bool,
     pub bans: BanSettings,
 }
 
-/// The parts of a node that outlive a revision. The next snapshot takes its connections, counters and health from them.
+/// The parts of a node that outlive a revision. The next snapshot takes its connections, counters
+/// and health from them.
 pub struct SharedState<'a> {
     pub upstreams: &'a Upstreams,
     pub limiter: &'a Limiter,
@@ -159,7 +165,8 @@ impl<'a> SharedState<'a> {
 }
 
 impl Snapshot {
-    /// Builds a configuration snapshot without affecting the one being served. Blocks on files. Returns the problems of all services.
+    /// Builds a configuration snapshot without affecting the one being served. Blocks on files.
+    /// Returns the problems of all services.
     pub fn prepare(
         gateway: Arc<GatewayConfig>,
         shared: &SharedState<'_>,
@@ -169,8 +176,8 @@ impl Snapshot {
         Self::prepare_beside(shared.previous, gateway, shared, read, wall)
     }
 
-    /// Builds a configuration snapshot that shares its unchanged routes, services and providers with `other`. The rest inherits state only
-    /// from [`SharedState::previous`].
+    /// Builds a configuration snapshot that shares its unchanged routes, services and providers
+    /// with `other`. The rest inherits state only from [`SharedState::previous`].
     pub fn prepare_beside(
         other: Option<&Self>,
         gateway: Arc<GatewayConfig>,
@@ -206,7 +213,8 @@ impl Snapshot {
             let prepare = || match before.filter(|live| live.files.are_unchanged(read)) {
                 Some(live) => Ok(live.clone()),
                 None => {
-                    // Routes stay as they are when only the files of a service change, and those of objects also when their pods do.
+                    // Routes stay as they are when only the files of a service change, and those of
+                    // objects also when their pods do.
                     has_renewed |= before.is_some()
                         || gateway.objects.is_some()
                             && previous.is_some_and(|it| it.service(&service.name).is_some());
@@ -279,7 +287,8 @@ impl Snapshot {
             metrics_of_lists: &Default::default(),
             places: &Default::default(),
         };
-        // Each route knows of all providers, whose credentials it removes. Those of objects count only where they are named.
+        // Each route knows of all providers, whose credentials it removes. Those of objects count
+        // only where they are named.
         let of_all = |all: &[Arc<LiveProvider>]| {
             all.iter()
                 .filter(|live| !live.is_of_object)
@@ -438,7 +447,8 @@ impl Snapshot {
         })
     }
 
-    /// Finds the prepared route of which `copy`, a route of the next configuration, is a copy. `None` if there is none that can be reused.
+    /// Finds the prepared route of which `copy`, a route of the next configuration, is a copy.
+    /// `None` if there is none that can be reused.
     fn original_of(&self, copy: &Route) -> Option<&Arc<LiveRoute>> {
         let is_original = |live: &&Arc<LiveRoute>| live.route.is_copy_of(copy);
         let by_id = || {
@@ -463,8 +473,9 @@ impl Snapshot {
             })
     }
 
-    /// Makes the rate limiter use this configuration's limits when it answers other nodes, and starts the time windows of new quotas. To be
-    /// called right before the configuration goes live.
+    /// Makes the rate limiter use this configuration's limits when it answers other nodes, and
+    /// starts the time windows of new quotas. To be called right before the configuration goes
+    /// live.
     pub fn activate_limits(&self, limiter: &Limiter, world: &dyn World) {
         for live in self.limits() {
             limiter.adopt_policy(&live.limit, &live.policy);
@@ -472,8 +483,9 @@ impl Snapshot {
         limiter.open_quota_windows(world.wall_time(), world.now());
     }
 
-    /// Randomises the cache keys of the services and routes that differ from those of `served`, so that responses are cached separately
-    /// while this draft configuration is tried out. To be called before it goes live.
+    /// Randomises the cache keys of the services and routes that differ from those of `served`, so
+    /// that responses are cached separately while this draft configuration is tried out. To be
+    /// called before it goes live.
     pub fn begin_trial(&self, served: &Self, random: u64) {
         for live in differing(&served.services, &self.services).1 {
             live.trial.store(random | 1, Relaxed);
@@ -490,8 +502,9 @@ impl Snapshot {
         }
     }
 
-    /// Ends the trial run of a draft configuration: its bans become ordinary ones, and its cache keys are no longer randomised. To be
-    /// called when all of the served configuration is stored in the cluster.
+    /// Ends the trial run of a draft configuration: its bans become ordinary ones, and its cache
+    /// keys are no longer randomised. To be called when all of the served configuration is stored
+    /// in the cluster.
     pub fn end_trials(&self, world: &dyn World) {
         let Some(bans) = self.reporting.bans.trial.swap(None) else {
             return;
@@ -522,7 +535,8 @@ impl Snapshot {
             .any(|network| network.contains(&address.to_canonical()))
     }
 
-    /// Returns the authentication providers that routes may use, that is, all except those only for operators of the admin API.
+    /// Returns the authentication providers that routes may use, that is, all except those only for
+    /// operators of the admin API.
     pub fn route_providers(&self) -> &[Arc<LiveProvider>] {
         route_providers(&self.providers)
     }
@@ -540,8 +554,8 @@ impl Snapshot {
         self.routes.iter().flat_map(LiveRoute::with_inner)
     }
 
-    /// Returns all prepared routes, including those for API versions and operations. A route that has API versions is left out, because
-    /// their routes serve its requests.
+    /// Returns all prepared routes, including those for API versions and operations. A route that
+    /// has API versions is left out, because their routes serve its requests.
     pub fn served_routes(&self) -> impl Iterator<Item = &Arc<LiveRoute>> {
         self.all_routes().filter(|live| live.versions.is_empty())
     }
@@ -582,8 +596,8 @@ impl Snapshot {
     }
 }
 
-/// Returns the items that only `old` has and those that only `new` has, compared by pointer. The cost grows with the distance between the
-/// first and the last difference.
+/// Returns the items that only `old` has and those that only `new` has, compared by pointer. The
+/// cost grows with the distance between the first and the last difference.
 pub fn differing<'a, T>(
     old: &'a [Arc<T>],
     new: &'a [Arc<T>],
@@ -598,14 +612,15 @@ pub fn differing<'a, T>(
     (only(old, new), only(new, old))
 }
 
-/// Returns the authentication providers without those that are only for operators of the admin API, which come last in `all`.
+/// Returns the authentication providers without those that are only for operators of the admin API,
+/// which come last in `all`.
 fn route_providers(all: &[Arc<LiveProvider>]) -> &[Arc<LiveProvider>] {
     &all[..all.partition_point(|live| !live.provider.is_only_for_operators())]
 }
 
-/// Returns the FNV hash mixed by the MurmurHash3 finalizer, so that every bit depends on the whole input. FNV's upper bits are poorly
-/// distributed, and weighted selection uses those bits. The result is the same on every node and in every run, and does not resist crafted
-/// input.
+/// Returns the FNV hash mixed by the MurmurHash3 finalizer, so that every bit depends on the whole
+/// input. FNV's upper bits are poorly distributed, and weighted selection uses those bits. The
+/// result is the same on every node and in every run, and does not resist crafted input.
 pub(crate) fn finish_mixed(hash: &FnvHasher) -> u64 {
     let hash = hash.finish();
     let hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);

@@ -5,14 +5,16 @@ use cluster::store::StoreError;
 use config::{SourceLocation, catch_panic};
 use std::{error::Error, fmt, io, net::SocketAddr, sync::Arc};
 
-/// Why a node does not start, or why a reload is refused: one sentence, with what to do about it where that is known.
+/// Why a node does not start, or why a reload is refused: one sentence, with what to do about it
+/// where that is known.
 #[derive(Debug)]
 pub enum StartError {
     Tls {
         part: String,
         error: TlsError,
     },
-    /// An authentication provider cannot be set up, for example because its keys or its password file cannot be read.
+    /// An authentication provider cannot be set up, for example because its keys or its password
+    /// file cannot be read.
     Auth {
         part: String,
         why: String,
@@ -34,7 +36,8 @@ pub enum StartError {
         address: SocketAddr,
         error: io::Error,
     },
-    /// The error is in one configuration document, and the other documents can be served without that one.
+    /// The error is in one configuration document, and the other documents can be served without
+    /// that one.
     InDocument {
         document: Arc<str>,
         error: Box<Self>,
@@ -43,7 +46,8 @@ pub enum StartError {
     Cluster(Box<dyn Error + Send + Sync>),
     /// Another node uses the same `state_dir`.
     Memory(StoreError),
-    /// This node already listens on an address that excludes the new one, such as `0.0.0.0:80` and `127.0.0.1:80`.
+    /// This node already listens on an address that excludes the new one, such as `0.0.0.0:80` and
+    /// `127.0.0.1:80`.
     AddressConflict {
         part: String,
         address: SocketAddr,
@@ -53,14 +57,15 @@ pub enum StartError {
 
 /// A [`StartError`] with its place in the configuration.
 pub struct StartProblem {
-    /// Where the listener or service with the problem begins in the configuration; `None` for `[admin]` and `[redis]`, of which there is
-    /// one each.
+    /// Where the listener or service with the problem begins in the configuration; `None` for
+    /// `[admin]` and `[redis]`, of which there is one each.
     pub place: Option<SourceLocation>,
     pub error: StartError,
 }
 
 impl StartError {
-    /// Attributes the error to the configuration document that contains this source location, if there is one.
+    /// Attributes the error to the configuration document that contains this source location, if
+    /// there is one.
     pub(crate) fn at(self, place: &SourceLocation) -> Self {
         match place.document() {
             Some(document) => Self::InDocument {

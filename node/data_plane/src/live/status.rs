@@ -9,9 +9,11 @@ use std::sync::{
 
 pub struct NodeStatus {
     is_started: AtomicBool,
-    /// Whether the node takes its configuration from the cluster's documents, and has none yet that it can serve.
+    /// Whether the node takes its configuration from the cluster's documents, and has none yet that
+    /// it can serve.
     awaits_configuration: AtomicBool,
-    /// Whether the node may still lack changes to the cluster's configuration documents that were made before its start.
+    /// Whether the node may still lack changes to the cluster's configuration documents that were
+    /// made before its start.
     is_behind: AtomicBool,
     /// Whether the node is to serve Kubernetes objects, and does not know them all yet.
     awaits_objects: AtomicBool,

@@ -1,12 +1,14 @@
-//! The node's supervision tree of actors (supervised background tasks). It is built at startup, updated on each configuration change, and
-//! stopped when the node drains.
+//! The node's supervision tree of actors (supervised background tasks). It is built at startup,
+//! updated on each configuration change, and stopped when the node drains.
 //!
-//! Each service has an actor, and so has the connection pool of each endpoint. Requests do not depend on them: they read connection pools,
-//! load counters and other shared state, which outlive the actors. An actor keeps its id in the tree through reloads and restarts.
+//! Each service has an actor, and so has the connection pool of each endpoint. Requests do not
+//! depend on them: they read connection pools, load counters and other shared state, which outlive
+//! the actors. An actor keeps its id in the tree through reloads and restarts.
 //!
-//! When an endpoint is removed, the actor of its pool runs until the last connection has closed. When a service is removed, its subtree
-//! stays until its last pool has closed. An idle service has no running actors, but its actors are still listed (`resting.rs`,
-//! `seldom_used.rs`). This module also decides how long requests may continue at an address that DNS no longer lists.
+//! When an endpoint is removed, the actor of its pool runs until the last connection has closed.
+//! When a service is removed, its subtree stays until its last pool has closed. An idle service has
+//! no running actors, but its actors are still listed (`resting.rs`, `seldom_used.rs`). This module
+//! also decides how long requests may continue at an address that DNS no longer lists.
 
 mod pool_slot;
 mod resting;
@@ -53,13 +55,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long the actors of one service may take to stop. Each higher level of the supervision tree has more time than those below it.
+/// How long the actors of one service may take to stop. Each higher level of the supervision tree
+/// has more time than those below it.
 const STOP_SERVICE: Duration = Duration::from_secs(2);
 const STOP_GROUP: Duration = Duration::from_secs(5);
 const STOP_ROOT: Duration = Duration::from_secs(10);
 
-/// How long requests may go on at an address that DNS no longer lists. The endpoint may well be healthy: for names of large services each
-/// DNS response lists only some of the addresses.
+/// How long requests may go on at an address that DNS no longer lists. The endpoint may well be
+/// healthy: for names of large services each DNS response lists only some of the addresses.
 const REMOVED_ENDPOINT_DRAIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The limit on services that have actors at the same time.
@@ -74,7 +77,8 @@ pub struct Supervision {
     services: Arc<SupervisorHandle>,
     /// The actors of the limiter, one for each shard.
     pub(crate) shards: ShardHandles,
-    /// The actors of each service that has any at present, by service name. An unused service may have none.
+    /// The actors of each service that has any at present, by service name. An unused service may
+    /// have none.
     services_by_name: Mutex<BTreeMap<ServiceName, ServiceActors>>,
     /// The services that have connections and no actors. Locked after `services_by_name`.
     seldom_used: Mutex<BTreeMap<ServiceName, RecentUse>>,
@@ -85,21 +89,26 @@ pub struct Supervision {
 /// The actors of one service.
 struct ServiceActors {
     branch: Arc<SupervisorHandle>,
-    /// The mailbox of the service's actor. `None` once the configuration does not have the service any more.
+    /// The mailbox of the service's actor. `None` once the configuration does not have the service
+    /// any more.
     service_actor: Option<MailboxSender<service::ServiceCommand>>,
-    /// The id of the actor that renews the access token for the service's endpoints, and the holder of that token.
+    /// The id of the actor that renews the access token for the service's endpoints, and the holder
+    /// of that token.
     tokens: Option<(ActorPath, Arc<TokenKeeper>)>,
-    /// The id of the actor that fetches the service's methods by gRPC reflection, and those methods.
+    /// The id of the actor that fetches the service's methods by gRPC reflection, and those
+    /// methods.
     methods: Option<(ActorPath, Arc<ReflectedMethods>)>,
     /// The service's connection pools, by endpoint name.
     pools: BTreeMap<String, Arc<PoolSlot>>,
     use_watch: UseWatch,
     is_configured: bool,
-    /// The prepared service for which these actors were set up. If a new configuration revision reuses it, the actors need no update.
+    /// The prepared service for which these actors were set up. If a new configuration revision
+    /// reuses it, the actors need no update.
     applied: Weak<LiveService>,
 }
 
-/// An actor that could not be added to the supervision tree, and why. The service or pool that it would maintain still handles requests.
+/// An actor that could not be added to the supervision tree, and why. The service or pool that it
+/// would maintain still handles requests.
 #[derive(Debug)]
 pub struct UnsupervisedActor {
     id: ActorPath,
@@ -132,7 +141,8 @@ pub fn log_unsupervised(failed: &[UnsupervisedActor]) {
 }
 
 impl Supervision {
-    /// Creates a node's supervision tree, with the limiter's actors and no services. No actor runs before [`Supervision::start`].
+    /// Creates a node's supervision tree, with the limiter's actors and no services. No actor runs
+    /// before [`Supervision::start`].
     pub fn new(
         snapshot: Arc<CurrentSnapshot>,
         outbound: Arc<Outbound>,
@@ -197,7 +207,8 @@ impl Supervision {
             .collect()
     }
 
-    /// Adds a supervisor named `name` below the root of the supervision tree. `fill` adds its children.
+    /// Adds a supervisor named `name` below the root of the supervision tree. `fill` adds its
+    /// children.
     pub fn add_branch(
         &self,
         name: &str,
@@ -229,7 +240,8 @@ impl Supervision {
         &self.environment.tree
     }
 
-    /// Adds and removes actors to match the services of the current configuration. Returns the actors that could not be added.
+    /// Adds and removes actors to match the services of the current configuration. Returns the
+    /// actors that could not be added.
     pub fn apply(self: &Arc<Self>) -> Vec<UnsupervisedActor> {
         let now = self.environment.world.now();
         let mut failed = Vec::new();
@@ -257,7 +269,8 @@ impl Supervision {
             if let Some((id, _)) = entry.methods.take() {
                 entry.branch.remove(&id);
             }
-            // Addresses that DNS dropped earlier may have up to a day left. They now end with their service.
+            // Addresses that DNS dropped earlier may have up to a day left. They now end with their
+            // service.
             for upstream in entry.pools.values().map(|slot| slot.upstream()) {
                 upstream.retire(now, upstream.drain_time());
             }
@@ -278,7 +291,8 @@ impl Supervision {
         failed
     }
 
-    /// Adds the actors that a service does not have yet, and sends the new configuration to the actor of the service itself.
+    /// Adds the actors that a service does not have yet, and sends the new configuration to the
+    /// actor of the service itself.
     fn update_service(
         self: &Arc<Self>,
         services: &mut BTreeMap<ServiceName, ServiceActors>,
@@ -348,7 +362,8 @@ impl Supervision {
         };
     }
 
-    /// Starts, replaces or removes the actor that renews the access token for the service's endpoints. An unchanged token keeps its actor.
+    /// Starts, replaces or removes the actor that renews the access token for the service's
+    /// endpoints. An unchanged token keeps its actor.
     fn update_tokens(
         &self,
         entry: &mut ServiceActors,
@@ -393,7 +408,8 @@ impl Supervision {
         }
     }
 
-    /// Starts, replaces or removes the actor that fetches the service's methods by gRPC reflection. Unchanged settings keep their actor.
+    /// Starts, replaces or removes the actor that fetches the service's methods by gRPC reflection.
+    /// Unchanged settings keep their actor.
     fn update_methods(
         &self,
         entry: &mut ServiceActors,
@@ -431,7 +447,8 @@ impl Supervision {
         }
     }
 
-    /// Replaces the endpoints of a service with `located`, unless a reload has replaced `service` since they were looked up.
+    /// Replaces the endpoints of a service with `located`, unless a reload has replaced `service`
+    /// since they were looked up.
     ///
     /// The lock on the services keeps a reload from being applied at the same time.
     fn publish(
@@ -458,7 +475,8 @@ impl Supervision {
         failed
     }
 
-    /// Applies an operator's drain command to one endpoint, and notifies the service's actor so that it updates load balancing.
+    /// Applies an operator's drain command to one endpoint, and notifies the service's actor so
+    /// that it updates load balancing.
     pub fn drain(
         self: &Arc<Self>,
         live: &LiveService,
@@ -482,7 +500,8 @@ impl Supervision {
         Ok(drained)
     }
 
-    /// Recomputes the order in which load balancing prefers the endpoints of these services, because the health of a region has changed.
+    /// Recomputes the order in which load balancing prefers the endpoints of these services,
+    /// because the health of a region has changed.
     pub(crate) fn reorder(self: &Arc<Self>, names: &BTreeSet<Arc<str>>) -> Vec<UnsupervisedActor> {
         let now = self.environment.world.now();
         let mut failed = Vec::new();
@@ -502,7 +521,8 @@ impl Supervision {
             );
             if let Some(entry) = services.get_mut(&live.service.name) {
                 self.update_endpoints(entry, live, None, now, &mut failed);
-                // The actor decides the shares of priority levels. It is gone only if the node ends.
+                // The actor decides the shares of priority levels. It is gone only if the node
+                // ends.
                 let _ = entry
                     .service_actor
                     .as_ref()
@@ -516,7 +536,8 @@ impl Supervision {
 
     /// Updates health checks and pools for the endpoints that the service has now.
     ///
-    /// Requests at endpoints that are gone may go on for `within`, or for the `drain` time of their pool if it is `None`.
+    /// Requests at endpoints that are gone may go on for `within`, or for the `drain` time of their
+    /// pool if it is `None`.
     fn update_endpoints(
         self: &Arc<Self>,
         entry: &mut ServiceActors,
@@ -529,8 +550,8 @@ impl Supervision {
         self.update_pools(entry, &live.endpoints.load().upstreams, within, now, failed);
     }
 
-    /// Switches a service to its current endpoints and applies its settings to their connection pools, whether or not the service has
-    /// actors.
+    /// Switches a service to its current endpoints and applies its settings to their connection
+    /// pools, whether or not the service has actors.
     fn activate(&self, live: &LiveService) {
         live.activate(&self.environment.world);
         let endpoints = live.endpoints.load();
@@ -547,7 +568,8 @@ impl Supervision {
         }
     }
 
-    /// Gives the connection pool of each of these endpoints an actor, and drains the service's other pools.
+    /// Gives the connection pool of each of these endpoints an actor, and drains the service's
+    /// other pools.
     fn update_pools(
         self: &Arc<Self>,
         entry: &mut ServiceActors,
@@ -565,7 +587,8 @@ impl Supervision {
                     Ok(slot)
                 }
                 Some(before) => {
-                    // The way to connect has changed, for instance its TLS: the new connections get the actor's id.
+                    // The way to connect has changed, for instance its TLS: the new connections get
+                    // the actor's id.
                     entry.branch.remove(before.id());
                     pool_slot::drain_detached(
                         before.upstream().clone(),
@@ -592,8 +615,8 @@ impl Supervision {
         }
     }
 
-    /// Removes the actor of a removed endpoint's connection pool once its last connection has ended, unless the endpoint has been added
-    /// again.
+    /// Removes the actor of a removed endpoint's connection pool once its last connection has
+    /// ended, unless the endpoint has been added again.
     fn pool_closed(&self, id: &ActorPath) {
         let mut services = self.lock_services();
         for entry in services

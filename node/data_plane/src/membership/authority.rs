@@ -1,9 +1,10 @@
-//! Certificate authorities of a cluster: one root, whose key is kept offline, and below it one for each region, which signs the
-//! certificates of nodes.
+//! Certificate authorities of a cluster: one root, whose key is kept offline, and below it one for
+//! each region, which signs the certificates of nodes.
 //!
-//! A node's certificate has two names: `spiffe://CLUSTER/REGION/NODE` and `NODE.REGION.CLUSTER`. The root constrains each region's
-//! authority to the second kind of name in its own region, so that the key of one region cannot sign for nodes of another. `tls` accepts
-//! the first name only if the second agrees.
+//! A node's certificate has two names: `spiffe://CLUSTER/REGION/NODE` and `NODE.REGION.CLUSTER`.
+//! The root constrains each region's authority to the second kind of name in its own region, so
+//! that the key of one region cannot sign for nodes of another. `tls` accepts the first name only
+//! if the second agrees.
 
 use ::cluster::{
     join_token::AuthorityHash,
@@ -26,14 +27,16 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long the root CA is valid. The root signs only the CAs of regions. Replacing it means a new cluster.
+/// How long the root CA is valid. The root signs only the CAs of regions. Replacing it means a new
+/// cluster.
 const ROOT_LIFE: Duration = Duration::from_secs(20 * 365 * DAY.as_secs());
 const REGION_LIFE: Duration = Duration::from_secs(10 * 365 * DAY.as_secs());
 
 /// How long a node's certificate is valid, unless `shoal cluster init` is given another duration.
 pub const NODE_LIFE: Duration = Duration::from_secs(30 * DAY.as_secs());
 
-/// The allowance for clock skew: a certificate is backdated by this time, or by a tenth of its lifetime if that is less.
+/// The allowance for clock skew: a certificate is backdated by this time, or by a tenth of its
+/// lifetime if that is less.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(5 * 60);
 
 /// The root CA of a cluster, with its key.
@@ -204,8 +207,8 @@ impl CertificateSigner {
         self.hash
     }
 
-    /// Returns the name of the cluster that this region's CA was made for, from its certificate's common name `CLUSTER REGION`. `None` if
-    /// that name has another form.
+    /// Returns the name of the cluster that this region's CA was made for, from its certificate's
+    /// common name `CLUSTER REGION`. `None` if that name has another form.
     pub fn names_cluster(&self) -> Option<String> {
         let certificate = first(&self.chain)?;
         let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
@@ -220,7 +223,8 @@ impl CertificateSigner {
         &self.root
     }
 
-    /// Certifies the key of a request under the name `node`. Returns the new certificate and the chain to the root, in PEM.
+    /// Certifies the key of a request under the name `node`. Returns the new certificate and the
+    /// chain to the root, in PEM.
     pub fn sign(
         &self,
         request: &[u8],
@@ -255,7 +259,8 @@ impl CertificateSigner {
         Ok(format!("{}{}", certificate.pem(), self.chain).into())
     }
 
-    /// Creates a key and a certificate for a node directly, without a signing request from that node.
+    /// Creates a key and a certificate for a node directly, without a signing request from that
+    /// node.
     pub fn issue_first(&self, node: &str, wall: SystemTime) -> Result<Credentials, AuthorityError> {
         let request = SigningRequest::create(node)?;
         let chain = self.sign(&request.der, node, wall)?;

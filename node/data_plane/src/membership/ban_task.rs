@@ -1,5 +1,5 @@
-//! Tells peers of bans and strikes (responses that count towards a ban), tells operators of new bans, saves the bans, and removes what has
-//! expired.
+//! Tells peers of bans and strikes (responses that count towards a ban), tells operators of new
+//! bans, saves the bans, and removes what has expired.
 
 use super::cluster_node::ClusterNode;
 use crate::{
@@ -20,7 +20,8 @@ use config::format_duration;
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// The minimum time between two messages about bans to a peer. Strikes (responses that count towards a ban) are batched meanwhile.
+/// The minimum time between two messages about bans to a peer. Strikes (responses that count
+/// towards a ban) are batched meanwhile.
 const SEND_INTERVAL: Duration = Duration::from_millis(50);
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,8 +3,9 @@
 use super::{enrolment::to_share, tls::CertificateValidity};
 use std::time::{Duration, SystemTime};
 
-/// Returns how long to wait until a certificate should be renewed: until two thirds of its life are over, or up to a tenth of that time
-/// earlier, so that nodes that were enrolled together do not renew together.
+/// Returns how long to wait until a certificate should be renewed: until two thirds of its life are
+/// over, or up to a tenth of that time earlier, so that nodes that were enrolled together do not
+/// renew together.
 pub(super) fn renewal_due(
     validity: CertificateValidity,
     wall: SystemTime,
@@ -23,7 +24,8 @@ pub(super) fn renewal_due(
     due.duration_since(wall).unwrap_or_default()
 }
 
-/// Returns how long to wait after a failed renewal: a twentieth of the time that is left, which allows for many attempts.
+/// Returns how long to wait after a failed renewal: a twentieth of the time that is left, which
+/// allows for many attempts.
 pub(super) fn renewal_retry_delay(validity: CertificateValidity, wall: SystemTime) -> Duration {
     let left = validity.not_after.duration_since(wall).unwrap_or_default();
     (left / 20).clamp(Duration::from_secs(1), Duration::from_secs(60 * 60))

@@ -1,8 +1,9 @@
-//! The cluster side of a node: its certificate, its links to peers, gossip, and the data that it shares with them.
+//! The cluster side of a node: its certificate, its links to peers, gossip, and the data that it
+//! shares with them.
 //!
-//! Requests need none of this. A node without peers is a complete gateway, and so is one whose certificate is still missing, whose disk
-//! is full, or whose gossip has failed. Each of these is a background task below `root/cluster`, which is restarted on its own and logs
-//! its errors.
+//! Requests need none of this. A node without peers is a complete gateway, and so is one whose
+//! certificate is still missing, whose disk is full, or whose gossip has failed. Each of these is a
+//! background task below `root/cluster`, which is restarted on its own and logs its errors.
 //!
 //! | task          | what it does                                                                            |
 //! |---------------|-----------------------------------------------------------------------------------------|
@@ -148,7 +149,8 @@ const BUILD: &str = env!("CARGO_PKG_VERSION");
 /// How long a node that leaves the cluster waits for its announcement to be sent to its peers.
 const LEAVE_WAIT: Duration = Duration::from_millis(300);
 
-/// Handles to the parts of a node that the cluster code reports to peers or changes for them, such as the status, records and bans.
+/// Handles to the parts of a node that the cluster code reports to peers or changes for them, such
+/// as the status, records and bans.
 pub struct MemberEnvironment {
     pub snapshot: Arc<CurrentSnapshot>,
     pub status: Arc<NodeStatus>,
@@ -159,7 +161,8 @@ pub struct MemberEnvironment {
     pub load: Arc<Mutex<RegionLoad>>,
     pub bans: Arc<Bans>,
     pub tickets: Arc<TicketKeys>,
-    /// The node's tree of actors. It and the handlers for peers' API requests are weak references, because they hold the [`ClusterNode`].
+    /// The node's tree of actors. It and the handlers for peers' API requests are weak references,
+    /// because they hold the [`ClusterNode`].
     pub supervision: Weak<Supervision>,
     pub usage: Weak<crate::usage::Usage>,
     pub charged_work: Arc<crate::bodies::cost::background::ChargedWork>,
@@ -197,7 +200,8 @@ pub struct ClusterNode {
     /// The keyring's keys for signing messages in brokers.
     pub(crate) signing_keys: arc_swap::ArcSwap<SigningKeys>,
     tier_peers: TierPeers,
-    /// Extra time that is added to the timeouts of questions to other members. It is zero outside tests.
+    /// Extra time that is added to the timeouts of questions to other members. It is zero outside
+    /// tests.
     extra_answer_time: Duration,
     is_state_temporary: bool,
     /// Whether any peer has ever sent this node a message about cache purges.
@@ -205,22 +209,25 @@ pub struct ClusterNode {
     other_caches: Mutex<cluster::purges::OtherCaches>,
     remote_decisions: RemoteDecisions,
     slot_sync: Mutex<SlotSync>,
-    /// The number of peers that were stored on disk when this node started, and the time of that start.
+    /// The number of peers that were stored on disk when this node started, and the time of that
+    /// start.
     known_at_start: (usize, Instant),
     remembered: Mutex<RememberedPeers>,
     /// Whether there is a link to any peer.
     is_linked: AtomicBool,
-    /// The peers stored on disk that have left the cluster or were removed from it, and whose addresses this node no longer tries.
+    /// The peers stored on disk that have left the cluster or were removed from it, and whose
+    /// addresses this node no longer tries.
     departed: Mutex<DepartedPeers>,
-    /// The listening socket for peers. It is bound at the start, and kept here until the background task that accepts peers, `door`, takes
-    /// it.
+    /// The listening socket for peers. It is bound at the start, and kept here until the background
+    /// task that accepts peers, `door`, takes it.
     listener: Mutex<Option<Box<dyn Listener>>>,
     bound: SocketAddr,
     /// Addresses that operators have given with `shoal join`.
     operator_seeds: Mutex<Vec<SeedAddress>>,
     /// What the seeds of the configuration have named at the last search; `None` before the first.
     resolved_seeds: Mutex<Option<seeds::ResolvedSeeds>>,
-    /// A token for joining the cluster that was not needed, because the node already had a certificate.
+    /// A token for joining the cluster that was not needed, because the node already had a
+    /// certificate.
     spare_token: Mutex<Option<JoinToken>>,
     /// Notified when a link fails because the two nodes have different secrets.
     keyring_mismatch: Notify,
@@ -258,8 +265,9 @@ enum CertificateSource {
 struct DeferredAuthenticator(OnceLock<Arc<dyn PeerAuthenticator>>);
 
 impl ClusterNode {
-    /// Sets up this node's cluster membership: chooses how to join, and binds the address for peers. `None` without `[cluster]`. Problems
-    /// that can be solved while the node runs are not errors.
+    /// Sets up this node's cluster membership: chooses how to join, and binds the address for
+    /// peers. `None` without `[cluster]`. Problems that can be solved while the node runs are not
+    /// errors.
     pub async fn open(
         world: &Arc<dyn World>,
         gateway: &GatewayConfig,
@@ -508,7 +516,8 @@ impl ClusterNode {
         &self.cluster_config.name
     }
 
-    /// Announces by gossip and on all links that this node leaves, so that peers do not wait for it.
+    /// Announces by gossip and on all links that this node leaves, so that peers do not wait for
+    /// it.
     pub async fn leave(&self) {
         self.push_purges();
         self.gossip.leave();
@@ -541,14 +550,15 @@ impl ClusterNode {
         }
     }
 
-    /// Logs a line on standard error. The same line `about` the same thing is logged once a minute, and the total is limited: see
-    /// [`LogFilter`].
+    /// Logs a line on standard error. The same line `about` the same thing is logged once a minute,
+    /// and the total is limited: see [`LogFilter`].
     fn log(&self, about: &str, line: &str) {
         self.log_as(about, line, line);
     }
 
-    /// Logs a line that contains changing values, such as counts. Repeats are suppressed as in [`Self::log`], but are recognised by `gist`,
-    /// a text that stays the same, instead of by the whole line.
+    /// Logs a line that contains changing values, such as counts. Repeats are suppressed as in
+    /// [`Self::log`], but are recognised by `gist`, a text that stays the same, instead of by the
+    /// whole line.
     fn log_as(&self, about: &str, gist: &str, line: &str) {
         let admitted = lock(&self.log_filter).admit(about, gist, self.world.now());
         let Some(suppressed) = admitted else { return };
@@ -645,7 +655,8 @@ fn member_info(
 }
 
 impl DeferredAuthenticator {
-    /// Sets the authenticator, which can replace its own certificate later. Only the first call has an effect.
+    /// Sets the authenticator, which can replace its own certificate later. Only the first call has
+    /// an effect.
     fn set(&self, authenticator: Arc<dyn PeerAuthenticator>) {
         let _ = self.0.set(authenticator);
     }
@@ -670,8 +681,8 @@ impl PeerAuthenticator for DeferredAuthenticator {
     }
 }
 
-/// Returns the error for a peer connection while this node has no certificate yet. It does not count as a failed authentication, because
-/// the certificate is expected soon.
+/// Returns the error for a peer connection while this node has no certificate yet. It does not
+/// count as a failed authentication, because the certificate is expected soon.
 fn not_enrolled_yet() -> io::Error {
     io::Error::new(
         io::ErrorKind::NotConnected,

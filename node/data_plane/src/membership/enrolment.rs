@@ -1,11 +1,13 @@
 //! Enrolment: how a node gets its certificate, and renews it.
 //!
-//! A new node creates a key, and sends a signing request for it with a join token to any member. A member that has the authority of the
-//! token's region signs the request; the others forward it to such a member. To renew a certificate (`certificate_renewal.rs` decides when), the node
-//! creates another key, and signs the request for it with the old one. Members that forward the request therefore cannot replace the key,
-//! and do not have to be trusted.
+//! A new node creates a key, and sends a signing request for it with a join token to any member. A
+//! member that has the authority of the token's region signs the request; the others forward it to
+//! such a member. To renew a certificate (`certificate_renewal.rs` decides when), the node creates
+//! another key, and signs the request for it with the old one. Members that forward the request
+//! therefore cannot replace the key, and do not have to be trusted.
 //!
-//! Both sides are here without the connection between them: [`EnrolmentServer`] grants certificates, [`EnrolmentClient`] requests them.
+//! Both sides are here without the connection between them: [`EnrolmentServer`] grants
+//! certificates, [`EnrolmentClient`] requests them.
 
 mod wire;
 
@@ -55,8 +57,8 @@ pub struct CertificateRequest {
 #[derive(Clone, Debug)]
 pub enum EnrolmentProof {
     Token(JoinToken),
-    /// The proof for a renewal: the node's current certificate with its chain to the root, in PEM, and a signature of the signing request
-    /// by that certificate's key.
+    /// The proof for a renewal: the node's current certificate with its chain to the root, in PEM,
+    /// and a signature of the signing request by that certificate's key.
     Renewal {
         chain: Arc<str>,
         signature: Vec<u8>,
@@ -92,9 +94,11 @@ pub enum EnrolRefusal {
     },
     /// The node's current certificate, which it presented to get a renewal, is not valid.
     Renewal(PeerAuthError),
-    /// The certificate presented for a renewal is valid, but belongs to another node, or its key has not signed the request.
+    /// The certificate presented for a renewal is valid, but belongs to another node, or its key
+    /// has not signed the request.
     NotOwner,
-    /// This member does not have the CA of the node's region, and has to forward the certificate request to a member that does.
+    /// This member does not have the CA of the node's region, and has to forward the certificate
+    /// request to a member that does.
     NoSigner {
         region: Arc<str>,
     },
@@ -103,7 +107,8 @@ pub enum EnrolRefusal {
     Authority(AuthorityError),
 }
 
-/// Grants certificates. Every member has one, which refuses requests for regions whose CA it does not have.
+/// Grants certificates. Every member has one, which refuses requests for regions whose CA it does
+/// not have.
 pub struct EnrolmentServer {
     cluster: Arc<str>,
     store: Arc<NodeStore>,
@@ -114,8 +119,8 @@ impl EnrolmentServer {
         Self { cluster, store }
     }
 
-    /// Checks a request, and signs it. `alive` tells whether a member with that name is alive, which then keeps the name. May read the
-    /// disk, and therefore belongs into [`World::offload`].
+    /// Checks a request, and signs it. `alive` tells whether a member with that name is alive,
+    /// which then keeps the name. May read the disk, and therefore belongs into [`World::offload`].
     pub fn enrol(
         &self,
         request: &CertificateRequest,
@@ -140,7 +145,8 @@ impl EnrolmentServer {
             valid_authorities(self.store.region_authority(region), &lock_outs).pop()
         };
         let known = held().or_else(|| {
-            // An operator may have created it after this node was started. If the store cannot be read, the request is refused below.
+            // An operator may have created it after this node was started. If the store cannot be
+            // read, the request is refused below.
             let _ = self.store.reload();
             held()
         });
@@ -197,8 +203,8 @@ impl EnrolmentServer {
         })
     }
 
-    /// Checks that a renewal request was signed with the key of the node's current certificate, and that this certificate is valid and
-    /// names that node.
+    /// Checks that a renewal request was signed with the key of the node's current certificate, and
+    /// that this certificate is valid and names that node.
     fn check_renewal(
         &self,
         request: &CertificateRequest,
@@ -324,8 +330,8 @@ pub trait EnrolmentHosts: Send + Sync {
 #[derive(Debug)]
 pub enum EnrolmentOutcome {
     Granted(Box<EnrolmentGrant>),
-    /// The member has refused to issue the certificate. `last` is whether other members would refuse as well: see
-    /// [`EnrolRefusal::is_final`].
+    /// The member has refused to issue the certificate. `last` is whether other members would
+    /// refuse as well: see [`EnrolRefusal::is_final`].
     Refused {
         why: Arc<str>,
         last: bool,
@@ -413,12 +419,14 @@ impl EnrolmentClient {
         &self.request
     }
 
-    /// Returns the TLS authenticator with which this node connects to members while it has no certificate.
+    /// Returns the TLS authenticator with which this node connects to members while it has no
+    /// certificate.
     pub fn authenticator(&self, world: &Arc<dyn World>) -> JoinAuthenticator {
         JoinAuthenticator::new(world.clone(), self.names.clone(), self.authority)
     }
 
-    /// Checks that the reply certifies this node's key and name, and leads to the root that the node knows.
+    /// Checks that the reply certifies this node's key and name, and leads to the root that the
+    /// node knows.
     pub fn accept(
         &self,
         grant: EnrolmentGrant,
@@ -467,9 +475,10 @@ impl EnrolmentClient {
         })
     }
 
-    /// Asks one member after the other until one grants a certificate, or all have refused for good. If some do not respond, the refusals
-    /// of the others count after `REFUSED_ROUNDS_MAX` rounds. The addresses are looked up again in every round, because nodes may start
-    /// in any order.
+    /// Asks one member after the other until one grants a certificate, or all have refused for
+    /// good. If some do not respond, the refusals of the others count after `REFUSED_ROUNDS_MAX`
+    /// rounds. The addresses are looked up again in every round, because nodes may start in any
+    /// order.
     pub async fn run(
         &self,
         world: &dyn World,
@@ -477,7 +486,8 @@ impl EnrolmentClient {
     ) -> Result<EnrolledCredentials, EnrolError> {
         let (mut pauses, mut refused_rounds) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), 0);
         loop {
-            // A member that has missed a rotation of the keys refuses a new token that others accept, so one refusal is not final.
+            // A member that has missed a rotation of the keys refuses a new token that others
+            // accept, so one refusal is not final.
             let (mut refusals, mut may_change) = (Vec::new(), false);
             for seed in hosts.seeds().await {
                 match hosts.request(seed, &self.request).await {
@@ -511,13 +521,15 @@ impl EnrolmentClient {
                 }
             }
             let pause = pauses.next_delay();
-            // A random pause of half to all of it, so that nodes that were started together do not ask together.
+            // A random pause of half to all of it, so that nodes that were started together do not
+            // ask together.
             tokio::time::sleep(pause / 2 + pause.mul_f64(to_share(world.random_u64()) / 2.0)).await;
         }
     }
 }
 
-/// After this many rounds in which a member has refused a certificate for good, the node gives up, even if others have not responded.
+/// After this many rounds in which a member has refused a certificate for good, the node gives up,
+/// even if others have not responded.
 const REFUSED_ROUNDS_MAX: u32 = 3;
 
 const PAUSE_MIN: Duration = Duration::from_millis(200);
@@ -529,7 +541,8 @@ pub(super) fn to_share(chance: u64) -> f64 {
 }
 
 impl EnrolledCredentials {
-    /// Stores the region's CA and the certificate. If that fails, the node uses them until it restarts.
+    /// Stores the region's CA and the certificate. If that fails, the node uses them until it
+    /// restarts.
     pub fn save_certificate(&self, store: &NodeStore) -> Result<(), ::cluster::store::StoreError> {
         // The CA comes first, because after a lock-out only the earlier certificate gets it again.
         self.signer

@@ -1,4 +1,5 @@
-//! Decides how a node joins its cluster, from its options, its configuration and what it has stored.
+//! Decides how a node joins its cluster, from its options, its configuration and what it has
+//! stored.
 
 use super::{
     authority::{AuthorityError, CertificateSigner},
@@ -40,7 +41,8 @@ pub enum JoinMethodError {
     },
     /// The node has neither a certificate nor a join token.
     NoCredentials,
-    /// The stored certificate is for another node, and there is no join token with which to get a new one.
+    /// The stored certificate is for another node, and there is no join token with which to get a
+    /// new one.
     OtherNode {
         certificate: Arc<str>,
         configured: Arc<str>,
@@ -66,7 +68,8 @@ pub enum JoinMethodError {
 }
 
 impl JoinMethod {
-    /// Decides how this node joins its cluster. `given` is the token of the command line, which takes precedence over the configuration.
+    /// Decides how this node joins its cluster. `given` is the token of the command line, which
+    /// takes precedence over the configuration.
     pub fn choose(
         cluster: &ClusterConfig,
         node: &config::NodeConfig,
@@ -146,8 +149,8 @@ impl JoinMethod {
                     CredentialsError::Expired | CredentialsError::NotYetValid
                 ))
             );
-            // A node that can sign for its region creates a new certificate itself, however long it was off or however wrong its clock
-            // was.
+            // A node that can sign for its region creates a new certificate itself, however long it
+            // was off or however wrong its clock was.
             let Some(signer) =
                 valid_authorities(store.region_authority(&node.region), keyring.lock_outs()).pop()
             else {
@@ -167,7 +170,8 @@ impl JoinMethod {
             (Some(Ok(method)), _) => Ok(method),
             (Some(Err(error)), None) => Err(error),
             (None, None) => Err(JoinMethodError::NoCredentials),
-            // The stored certificate cannot be used, so the node joins with the token like a new one.
+            // The stored certificate cannot be used, so the node joins with the token like a new
+            // one.
             (Some(Err(_)) | None, Some(token)) => {
                 let token: JoinToken = token.reveal().parse().map_err(JoinMethodError::Token)?;
                 let region = &token.unverified_grant().region;
@@ -183,7 +187,8 @@ impl JoinMethod {
     }
 }
 
-/// Starts from a region's secret. What the node has stored may be later, after a rotation or a lock-out.
+/// Starts from a region's secret. What the node has stored may be later, after a rotation or a
+/// lock-out.
 fn with_region_secret(
     secret: RegionSecret,
     cluster: &Arc<str>,
@@ -210,7 +215,8 @@ fn with_region_secret(
     let valid = valid_authorities(held, keyring.lock_outs()).pop();
     let can_sign = valid.is_some();
     let authority = valid.unwrap_or(secret.authority);
-    // With it the node renews its certificate, and lets others join. A failed write is repeated with the next one.
+    // With it the node renews its certificate, and lets others join. A failed write is repeated
+    // with the next one.
     let _ = store.save_region_authority(&authority);
 
     // A lock-out that this node has missed admits only the certificate that it had.
@@ -267,7 +273,8 @@ fn certified(
     })
 }
 
-/// Returns a keyring that only depends on the name of the cluster, because all nodes need the same one. It protects nothing.
+/// Returns a keyring that only depends on the name of the cluster, because all nodes need the same
+/// one. It protects nothing.
 fn insecure_keyring(cluster: &str) -> Keyring {
     Keyring::new(["hash", "pepper", "token"].map(|purpose| {
         let bits = digest::digest(

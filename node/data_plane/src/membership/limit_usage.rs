@@ -17,33 +17,38 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// This node's own figures for one key of a limit or quota, and the node that owns the key, that is, counts it for the region.
+/// This node's own figures for one key of a limit or quota, and the node that owns the key, that
+/// is, counts it for the region.
 pub struct KeyUsageReport {
     pub is_quota: bool,
     /// The full allowance of the limit: what remains for a key that has used nothing yet.
     pub burst: u64,
     pub remaining: u64,
-    /// The rate limit key as nodes identify it to each other, and the name of the node that owns it. `None` if each node counts for itself.
+    /// The rate limit key as nodes identify it to each other, and the name of the node that owns
+    /// it. `None` if each node counts for itself.
     pub owner: Option<(LimitKey, Arc<str>)>,
 }
 
-/// The remaining allowance of a limit's key, combining this node's count with that of the node which owns the key.
+/// The remaining allowance of a limit's key, combining this node's count with that of the node
+/// which owns the key.
 pub struct ClusterKeyUsage {
     pub remaining: u64,
-    /// The usage of the rate limit key, as counted by the node that owns it. `None` if each node counts for itself.
+    /// The usage of the rate limit key, as counted by the node that owns it. `None` if each node
+    /// counts for itself.
     pub account: Option<LimitKeyAccount>,
 }
 
 pub struct LimitUsage {
     pub limiter: Arc<Limiter>,
-    /// The supervision tree, whose limiter actors count the usage of the limit keys that this node owns.
+    /// The supervision tree, whose limiter actors count the usage of the limit keys that this node
+    /// owns.
     pub supervision: Arc<Supervision>,
     pub cluster_node: Option<Arc<ClusterNode>>,
 }
 
 impl LimitUsage {
-    /// Returns the rate limit key as nodes identify it to each other, and the name of the node that owns it in this region. `None` without
-    /// a cluster.
+    /// Returns the rate limit key as nodes identify it to each other, and the name of the node that
+    /// owns it in this region. `None` without a cluster.
     pub fn key_owner(
         &self,
         live: &LiveLimit,
@@ -66,7 +71,8 @@ impl LimitUsage {
         Some((subject, owners.owner_in_region(subject.key)))
     }
 
-    /// Adds the cluster-wide usage of a rate limit key, from the node that owns the key, to this node's own figures.
+    /// Adds the cluster-wide usage of a rate limit key, from the node that owns the key, to this
+    /// node's own figures.
     pub async fn add_owner_usage(&self, usage: KeyUsageReport) -> ClusterKeyUsage {
         let KeyUsageReport {
             is_quota,
@@ -87,7 +93,8 @@ impl LimitUsage {
         };
         account.owner = Some(owner.to_string());
 
-        // This node may not know what the others have admitted if it had no request with this key lately.
+        // This node may not know what the others have admitted if it had no request with this key
+        // lately.
         let left = match (account.admitted, account.in_flight) {
             (Some(used), _) if is_quota => Some(burst.saturating_sub(used)),
             (_, Some(held)) => Some(burst.saturating_sub(held)),
@@ -99,7 +106,8 @@ impl LimitUsage {
         }
     }
 
-    /// Returns the usage that this node has counted for a key that it owns, of a rate limit, a quota or a concurrency limit.
+    /// Returns the usage that this node has counted for a key that it owns, of a rate limit, a
+    /// quota or a concurrency limit.
     pub async fn account(&self, subject: LimitKey) -> LimitKeyAccount {
         if let Some(part) = &self.cluster_node
             && self.limiter.is_concurrent(&subject)
@@ -146,7 +154,8 @@ fn unknown_account(why: String) -> LimitKeyAccount {
     }
 }
 
-/// Converts the owning node's counts for a concurrency limit's key for the admin API. `account` is `None` for an idle key.
+/// Converts the owning node's counts for a concurrency limit's key for the admin API. `account` is
+/// `None` for an idle key.
 fn account_of_slots(account: Option<&SlotAccount>) -> LimitKeyAccount {
     LimitKeyAccount {
         in_flight: Some(account.map_or(0, SlotAccount::held)),

@@ -1,5 +1,5 @@
-//! Reports the load of services to the member that makes overload decisions for the region. If this node is that member, it makes the
-//! decisions and sends them to the others.
+//! Reports the load of services to the member that makes overload decisions for the region. If this
+//! node is that member, it makes the decisions and sends them to the others.
 
 use super::cluster_node::ClusterNode;
 use crate::live::{
@@ -28,7 +28,8 @@ pub struct LoadTask {
 #[derive(Default)]
 struct FollowedServices {
     all: Arc<[Arc<LiveService>]>,
-    /// How many services have an `overload` policy. Only the load of those services is reported to other nodes.
+    /// How many services have an `overload` policy. Only the load of those services is reported to
+    /// other nodes.
     with_policy: usize,
 }
 

@@ -6,7 +6,8 @@ use cluster::{
 };
 use std::{collections::BTreeSet, sync::Arc};
 
-/// How many seconds later than its successor a CA may seem to have been made. The locked-out node has reported that time itself.
+/// How many seconds later than its successor a CA may seem to have been made. The locked-out node
+/// has reported that time itself.
 const BELIEVED_AHEAD: u64 = 365 * 24 * 60 * 60;
 
 pub(super) struct LockOutPlan<'a> {

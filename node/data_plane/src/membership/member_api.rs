@@ -1,4 +1,5 @@
-//! Types and traits for operators' requests about the cluster, and for the API requests that members send to each other.
+//! Types and traits for operators' requests about the cluster, and for the API requests that
+//! members send to each other.
 
 use crate::{queues::QueueCommand, telemetry::request_id::RequestId};
 use api::members::{ClusterMember, SeenMembers};
@@ -28,7 +29,8 @@ pub trait ClusterBackend: Send + Sync {
     /// Connects to this address to find the cluster, and tries again until a node replies.
     fn join(&self, seed: SeedAddress);
 
-    /// Forgets members that will not come back, and returns their names. Members that are alive stay.
+    /// Forgets members that will not come back, and returns their names. Members that are alive
+    /// stay.
     fn forget(&self, selected: &ForgetRequest) -> Vec<String>;
 }
 
@@ -66,8 +68,8 @@ pub enum MemberApiReply {
     },
 }
 
-/// The error message for a cluster member whose earlier release lacks the requested API path. Commands look for it in the JSON
-/// of earlier releases, so it cannot change.
+/// The error message for a cluster member whose earlier release lacks the requested API path.
+/// Commands look for it in the JSON of earlier releases, so it cannot change.
 pub const NO_SUCH_PATH: &str = "its release does not have this API path";
 
 /// One member's JSON response to a request for an API path, or why there is none.
@@ -75,7 +77,8 @@ pub const NO_SUCH_PATH: &str = "its release does not have this API path";
 pub struct MemberAnswer {
     pub member: Arc<str>,
     pub page: Result<Value, String>,
-    /// The time from the request to the cluster member until its response, by the clock of this node.
+    /// The time from the request to the cluster member until its response, by the clock of this
+    /// node.
     pub waited: Range<SystemTime>,
 }
 
@@ -88,14 +91,15 @@ pub trait AdminApiForMembers: Send + Sync {
     ) -> BoxFuture<'static, Response<Bytes>>;
 }
 
-/// The internal API by which members pass on configuration documents and try out changes. `None` stands for an unknown path.
+/// The internal API by which members pass on configuration documents and try out changes. `None`
+/// stands for an unknown path.
 pub trait DocumentApi: Send + Sync {
     fn page(self: Arc<Self>, page: String, query: String) -> BoxFuture<'static, Option<Bytes>>;
 }
 
 pub trait QueueCommands: Send + Sync {
-    /// Carries out an operator's command for a queue. The JSON result is null if this node has no such queue, and has the field `error` if
-    /// the command has failed.
+    /// Carries out an operator's command for a queue. The JSON result is null if this node has no
+    /// such queue, and has the field `error` if the command has failed.
     fn carry_out(self: Arc<Self>, order: QueueCommand) -> BoxFuture<'static, Value>;
 }
 
@@ -113,7 +117,8 @@ pub struct MemberDrainRequest {
     pub force: bool,
 }
 
-/// A member's response to a [`MemberDrainRequest`]. Its fields have no serde defaults, so that no unrelated JSON is parsed as a confirmation.
+/// A member's response to a [`MemberDrainRequest`]. Its fields have no serde defaults, so that no
+/// unrelated JSON is parsed as a confirmation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum DrainOutcome {
@@ -121,7 +126,8 @@ pub enum DrainOutcome {
     Refused { why: String },
 }
 
-/// Why a request to another member's internal API for configuration documents, [`DocumentApi`], has failed.
+/// Why a request to another member's internal API for configuration documents, [`DocumentApi`], has
+/// failed.
 pub enum DocumentApiError {
     /// The cluster member runs a release that lacks the requested API path.
     Unknown,

@@ -1,4 +1,5 @@
-//! Starts each quota window when it is due, saves quota usage to disk, and fetches the other nodes' counts at startup.
+//! Starts each quota window when it is due, saves quota usage to disk, and fetches the other nodes'
+//! counts at startup.
 
 use crate::{membership::cluster_node::ClusterNode, telemetry::log};
 use actors::{limiter::Limiter, runtime::background_task::BackgroundTask};
@@ -17,23 +18,26 @@ use std::{
 /// How often changed quota counts are saved to disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The limit on quota keys in one periodic save: some megabytes, so that a million keys do not wear out the disk.
+/// The limit on quota keys in one periodic save: some megabytes, so that a million keys do not wear
+/// out the disk.
 const ROWS_MAX: usize = 50_000;
 
 /// The longest time between two looks at the wall clock, which may have been corrected.
 const WINDOW_CHECK_MAX: Duration = Duration::from_secs(5);
 
-/// The shortest time between two reads of the wall clock. The monotonic clock may wake the task some microseconds before the window begins
-/// by the wall clock.
+/// The shortest time between two reads of the wall clock. The monotonic clock may wake the task
+/// some microseconds before the window begins by the wall clock.
 const WINDOW_CHECK_MIN: Duration = Duration::from_millis(1);
 
-/// How long a starting node waits to synchronise its quota counts with its peers. After that it is ready without them.
+/// How long a starting node waits to synchronise its quota counts with its peers. After that it is
+/// ready without them.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct SaveProgress {
     last_shard: usize,
-    /// The last error in saving quota counts to disk. It is kept so that it is logged once and not with each attempt.
+    /// The last error in saving quota counts to disk. It is kept so that it is logged once and not
+    /// with each attempt.
     last_error: Option<StoreError>,
 }
 
@@ -59,8 +63,8 @@ impl BackgroundTask for QuotaTask {
 }
 
 impl QuotaTask {
-    /// Restores the saved quota counts. If there are peers that may have counted more, the node is ready once it counts together with them,
-    /// or after `PEER_TIMEOUT`.
+    /// Restores the saved quota counts. If there are peers that may have counted more, the node is
+    /// ready once it counts together with them, or after `PEER_TIMEOUT`.
     pub fn resume(&self, me: &str) {
         let (Some(store), now) = (&self.store, self.world.now()) else {
             return;
@@ -103,7 +107,8 @@ impl QuotaTask {
         }
     }
 
-    /// Fetches the peers' quota counts again, for the quotas of configuration documents that have arrived after the node's start.
+    /// Fetches the peers' quota counts again, for the quotas of configuration documents that have
+    /// arrived after the node's start.
     pub async fn ask_peers_again(&self) {
         self.limiter.await_peer_quotas();
         self.ask_peers().await;

@@ -1,7 +1,8 @@
 //! The secret of a region: the region's CA, and the keyring that all nodes of the cluster share.
 //!
-//! A node that has it in its configuration signs its own certificate. Containers without a disk need that, because after an
-//! outage of the whole region there would be no member left that could let them join.
+//! A node that has it in its configuration signs its own certificate. Containers without a disk
+//! need that, because after an outage of the whole region there would be no member left that could
+//! let them join.
 
 use super::authority::{AuthorityError, CertificateSigner};
 use ::cluster::{
@@ -51,7 +52,8 @@ struct RegionSecretJson {
 }
 
 impl RegionSecret {
-    /// Returns this region secret (the region's CA and the cluster's keyring) if a node of this cluster and region can use it.
+    /// Returns this region secret (the region's CA and the cluster's keyring) if a node of this
+    /// cluster and region can use it.
     pub fn for_region(self, cluster: &str, region: &Arc<str>) -> Result<Self, RegionSecretError> {
         if self.authority.region != *region {
             return Err(RegionSecretError::OtherRegion {
@@ -70,7 +72,8 @@ impl RegionSecret {
         }
     }
 
-    /// Returns the whole region secret as JSON, including the private key of the region's CA and the cluster's keyring.
+    /// Returns the whole region secret as JSON, including the private key of the region's CA and
+    /// the cluster's keyring.
     pub fn reveal(&self) -> Secret {
         let (keys, keyring_history) = self.keyring.reveal_apart();
         let written = RegionSecretJson {

@@ -1,4 +1,5 @@
-//! Fixtures for the tests of this folder: a clock that is set by hand, a cluster with its authorities, and two ends of a connection.
+//! Fixtures for the tests of this folder: a clock that is set by hand, a cluster with its
+//! authorities, and two ends of a connection.
 
 use super::{
     authority::{CertificateSigner, RootAuthority},
@@ -115,7 +116,8 @@ impl TestCluster {
         }
     }
 
-    /// Returns a node's state store with the keyring and the CA of `region`, so that the node can enrol others there.
+    /// Returns a node's state store with the keyring and the CA of `region`, so that the node can
+    /// enrol others there.
     pub(super) fn store(&self, region: &str) -> Arc<NodeStore> {
         let store = empty();
         // Without a disk the store returns an error, and keeps both in memory.

@@ -1,10 +1,12 @@
 //! Connections between nodes over mutual TLS.
 //!
-//! Both sides show a certificate and check the other's. A node without one can connect to enrol, and for nothing else. Only TLS 1.3 is
-//! used, and sessions are never resumed, so that every connection is checked against the current time and authorities.
+//! Both sides show a certificate and check the other's. A node without one can connect to enrol,
+//! and for nothing else. Only TLS 1.3 is used, and sessions are never resumed, so that every
+//! connection is checked against the current time and authorities.
 //!
-//! In TLS 1.3 the connecting side may consider the connection open before its certificate was checked. So each side first sends its
-//! result as a line of text: both know at once whether the connection is accepted, and why not.
+//! In TLS 1.3 the connecting side may consider the connection open before its certificate was
+//! checked. So each side first sends its result as a line of text: both know at once whether the
+//! connection is accepted, and why not.
 
 mod chain;
 mod expiring;
@@ -56,17 +58,20 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The time limit of a handshake, until both sides have sent their results.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// The ALPN protocol of peers. It makes TLS refuse browsers and other clients that connect by mistake.
+/// The ALPN protocol of peers. It makes TLS refuse browsers and other clients that connect by
+/// mistake.
 const ALPN: &[u8] = b"shoal-peer";
 
 /// The limit on the line in which a peer sends its handshake result, in bytes.
 const VERDICT_MAX: usize = 200;
 
-/// How long a node believes that it is locked out. It dials about every ten seconds, and is told again.
+/// How long a node believes that it is locked out. It dials about every ten seconds, and is told
+/// again.
 const REFUSAL_LASTS: Duration = Duration::from_secs(30);
 
-/// Authenticates peers by certificates. This node's certificate can be replaced while links are up: each link lasts as long as the
-/// certificates that it was opened with, and new links use the new one.
+/// Authenticates peers by certificates. This node's certificate can be replaced while links are up:
+/// each link lasts as long as the certificates that it was opened with, and new links use the new
+/// one.
 pub struct TlsAuthenticator {
     world: Arc<dyn World>,
     names: CertificateNames,
@@ -93,7 +98,8 @@ pub struct CertificateValidity {
     pub not_after: SystemTime,
 }
 
-/// Authenticates members for a node that has only a join token: it knows the root by its hash, and shows no certificate.
+/// Authenticates members for a node that has only a join token: it knows the root by its hash, and
+/// shows no certificate.
 pub struct JoinAuthenticator {
     world: Arc<dyn World>,
     names: CertificateNames,
@@ -473,7 +479,8 @@ fn with_peer_options(mut client: ClientConfig) -> ClientConfig {
     client
 }
 
-/// Gives rustls the wall clock of the node's `World`, its interface to everything outside the process.
+/// Gives rustls the wall clock of the node's `World`, its interface to everything outside the
+/// process.
 struct TlsClock(Arc<dyn World>);
 
 fn clock(world: &Arc<dyn World>) -> Arc<dyn TimeProvider> {
@@ -503,7 +510,8 @@ struct RootVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Accepts peer certificates whose chain leads to the root CA with this hash. The peer has to include that root in its chain.
+/// Accepts peer certificates whose chain leads to the root CA with this hash. The peer has to
+/// include that root in its chain.
 #[derive(Debug)]
 struct RootHashVerifier {
     authority: AuthorityHash,
@@ -585,7 +593,8 @@ impl ServerCertVerifier for RootHashVerifier {
     signatures!();
 }
 
-/// Checks that a chain leads to these roots at this time. Returns the node that it names, and its certificate.
+/// Checks that a chain leads to these roots at this time. Returns the node that it names, and its
+/// certificate.
 pub fn verify_chain(
     chain: &str,
     trusted: &str,

@@ -1,8 +1,9 @@
 //! The headers that shoal adds to every request that it forwards.
 //!
-//! Inserting them into the request's header map takes about a tenth of the processing time of a request. So they are written directly into
-//! the upstream request head. If the route's configuration refers to one of them, they are inserted into the header map instead, so that
-//! the route's limits and header edits see them.
+//! Inserting them into the request's header map takes about a tenth of the processing time of a
+//! request. So they are written directly into the upstream request head. If the route's
+//! configuration refers to one of them, they are inserted into the header map instead, so that the
+//! route's limits and header edits see them.
 
 use crate::{
     protocol::caller_address::{Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
@@ -16,8 +17,8 @@ pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 pub struct AddedHeaders<'a> {
     /// The requested host in normal form. It replaces `Host`, which may spell it differently.
     pub host: Option<&'a HeaderValue>,
-    /// The caller's address and scheme, for `X-Forwarded-For` and `X-Forwarded-Proto`. `None` if the request has these headers already, as
-    /// it does behind a trusted proxy.
+    /// The caller's address and scheme, for `X-Forwarded-For` and `X-Forwarded-Proto`. `None` if
+    /// the request has these headers already, as it does behind a trusted proxy.
     pub caller: Option<(&'a [u8], Scheme)>,
     /// The value of `X-Request-Id`, which replaces the caller's.
     pub request_id: &'a RequestId,
@@ -44,7 +45,8 @@ impl AddedHeaders<'_> {
         }
     }
 
-    /// Writes the headers that shoal adds to a forwarded request, except `Host`, as HTTP/1.1 header lines.
+    /// Writes the headers that shoal adds to a forwarded request, except `Host`, as HTTP/1.1 header
+    /// lines.
     pub(crate) fn write_lines(&self, out: &mut Vec<u8>) {
         if let Some((address, scheme)) = self.caller {
             write_line(b"x-forwarded-for: ", address, out);

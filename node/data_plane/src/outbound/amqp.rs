@@ -1,7 +1,7 @@
 //! Sends a queue's messages to an AMQP 1.0 broker, and receives them from the broker.
 //!
-//! Sending and receiving each use a separate connection with one AMQP link. When the link ends for any reason, the connection is closed and
-//! a new connection is opened.
+//! Sending and receiving each use a separate connection with one AMQP link. When the link ends for
+//! any reason, the connection is closed and a new connection is opened.
 
 mod connection;
 mod dead_letters;
@@ -36,7 +36,8 @@ use tokio::time::sleep;
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(100);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// An AMQP connection that ends after at least this long is reopened without backoff, and callers wait for the new one.
+/// An AMQP connection that ends after at least this long is reopened without backoff, and callers
+/// wait for the new one.
 const STABLE_AFTER: Duration = Duration::from_millis(500);
 
 pub struct AmqpClient<'a> {

@@ -1,4 +1,5 @@
-//! Caches what an issuer or an authorisation service has answered about a credential. Requests with the same key share one call.
+//! Caches what an issuer or an authorisation service has answered about a credential. Requests with
+//! the same key share one call.
 
 use actors::credentials::forgotten::ForgottenAnswers;
 use cluster::{World, lock};
@@ -9,7 +10,8 @@ use std::{
 };
 use tokio::sync::OnceCell;
 
-/// The estimated bytes of grants, and of refusals. They are apart, so that no number of refusals evicts a grant.
+/// The estimated bytes of grants, and of refusals. They are apart, so that no number of refusals
+/// evicts a grant.
 const GRANTS_MAX: usize = 64 << 20;
 const REFUSALS_MAX: usize = 2 << 20;
 
@@ -27,7 +29,8 @@ const CLOCK_SLACK: Duration = Duration::from_secs(1);
 
 /// For which other requests an answer holds. Times count from the start of the call.
 pub(crate) enum Reuse {
-    /// `names` are those by which an operator can have it forgotten, and `weight` is its size in bytes.
+    /// `names` are those by which an operator can have it forgotten, and `weight` is its size in
+    /// bytes.
     Grant {
         ttl: Duration,
         names: Vec<Arc<str>>,
@@ -74,7 +77,8 @@ struct Entry<T> {
     weight: usize,
 }
 
-/// A request's part in a call. The call leaves the list when it has ended, or when no request waits for it.
+/// A request's part in a call. The call leaves the list when it has ended, or when no request waits
+/// for it.
 struct JoinedCall<'a, T> {
     cache: &'a AnswerCache<T>,
     key: CallKey,

@@ -1,5 +1,5 @@
-//! How shoal authenticates as an OAuth client at an issuer, for logins, introspection and all requests for tokens: with a client secret, a
-//! certificate or a workload identity.
+//! How shoal authenticates as an OAuth client at an issuer, for logins, introspection and all
+//! requests for tokens: with a client secret, a certificate or a workload identity.
 
 use crate::{
     outbound::upstream_credentials::{basic_authorization, encoded, post_form},
@@ -22,7 +22,8 @@ use std::{
 
 /// How long a JWT client assertion is valid, in seconds.
 const ASSERTION_LIFE: u64 = 300;
-/// How far the issuer's clock may be behind, in seconds. A client assertion's `nbf` is backdated by this much.
+/// How far the issuer's clock may be behind, in seconds. A client assertion's `nbf` is backdated by
+/// this much.
 const CLOCK_BEHIND_MAX: u64 = 60;
 
 #[derive(PartialEq)]
@@ -31,12 +32,14 @@ pub(crate) enum ClientProof {
     None,
     Secret(Secret),
     Certificate(AssertionSigner),
-    /// The client authenticates with the workload identity token in this file, which is replaced about every hour.
+    /// The client authenticates with the workload identity token in this file, which is replaced
+    /// about every hour.
     WorkloadIdentity(PathBuf),
 }
 
 pub(crate) struct AssertionSigner {
-    /// The encoded JWT header of each OAuth client assertion, which identifies the signing certificate.
+    /// The encoded JWT header of each OAuth client assertion, which identifies the signing
+    /// certificate.
     header: String,
     signer: Box<dyn Signer>,
     file: PathBuf,
@@ -79,8 +82,8 @@ impl ClientProof {
         })
     }
 
-    /// Returns the client credentials for one request to `url`, which prefers secrets in the `usual` place. `Err` tells operators why
-    /// there are none.
+    /// Returns the client credentials for one request to `url`, which prefers secrets in the
+    /// `usual` place. `Err` tells operators why there are none.
     pub(crate) async fn show(
         &self,
         client: &ClientRegistration,
@@ -183,7 +186,8 @@ impl ShownProof {
         }
     }
 
-    /// Describes a failed request that had a caller's token. Only error codes are quoted: a description may repeat the token in any form.
+    /// Describes a failed request that had a caller's token. Only error codes are quoted: a
+    /// description may repeat the token in any form.
     pub(crate) fn describe_failure(&self, status: StatusCode, members: &Value) -> String {
         let is_code = |text: &&str| {
             text.len() <= 40
@@ -213,7 +217,8 @@ impl ShownProof {
 }
 
 impl AssertionSigner {
-    /// Reads the certificate and RSA key that sign client assertions. Entra ID documents PS256, and other issuers all take RS256.
+    /// Reads the certificate and RSA key that sign client assertions. Entra ID documents PS256, and
+    /// other issuers all take RS256.
     fn read(cert: &Path, key: &Path, is_entra: bool, read: ReadFile<'_>) -> Result<Self, TlsError> {
         let (certified, not_after) = certified_key(cert, key, read)?;
         let (algorithm, scheme) = if is_entra {

@@ -1,6 +1,7 @@
 //! Decides which failures of an endpoint, an authorisation service or an OTLP collector are logged.
 //!
-//! An outage is logged when it begins or changes its kind, at most once a minute for each kind, and when it ends.
+//! An outage is logged when it begins or changes its kind, at most once a minute for each kind, and
+//! when it ends.
 
 use crate::telemetry::log_throttle::LogThrottle;
 use std::time::{Duration, Instant};
@@ -25,8 +26,9 @@ pub(crate) struct FailureLog {
 }
 
 impl FailureLog {
-    /// Records a failed request to a server, and returns whether to log it. It is logged only if its kind differs from that of the outage
-    /// being reported, and at most once per `QUIET` for each kind.
+    /// Records a failed request to a server, and returns whether to log it. It is logged only if
+    /// its kind differs from that of the outage being reported, and at most once per `QUIET` for
+    /// each kind.
     pub(crate) fn failed(&mut self, kind: FailureKind, now: Instant) -> bool {
         let is_due =
             self.reported != Some(kind) && self.throttles[kind as usize].admit(now).is_some();

@@ -1,9 +1,11 @@
-//! HTTP client for the requests that shoal sends on its own behalf. Health probes and operators' commands connect directly. Requests to
-//! token issuers, token endpoints, ACME CAs, Key Vault and OTLP collectors use `fetch`, which applies [`ProxySettings`].
+//! HTTP client for the requests that shoal sends on its own behalf. Health probes and operators'
+//! commands connect directly. Requests to token issuers, token endpoints, ACME CAs, Key Vault and
+//! OTLP collectors use `fetch`, which applies [`ProxySettings`].
 //!
-//! Unless a request uses a `KeptConnection`, it gets a new connection, which is closed after the response. The response body is read up to
-//! a size limit, and redirects are not followed. Requests that are forwarded for callers use the connection pools in
-//! [`crate::outbound::upstream`] instead.
+//! Unless a request uses a `KeptConnection`, it gets a new connection, which is closed after the
+//! response. The response body is read up to a size limit, and redirects are not followed. Requests
+//! that are forwarded for callers use the connection pools in [`crate::outbound::upstream`]
+//! instead.
 
 mod host_address;
 mod kept;
@@ -83,7 +85,8 @@ pub struct HttpResponse {
 }
 
 impl HttpResponse {
-    /// Returns the status code of a gRPC call, from the trailers, or from the headers if the call failed at once.
+    /// Returns the status code of a gRPC call, from the trailers, or from the headers if the call
+    /// failed at once.
     pub(crate) fn grpc_status(&self) -> Option<u32> {
         let status = |headers: &HeaderMap| headers.get("grpc-status")?.to_str().ok()?.parse().ok();
         self.trailers
@@ -138,11 +141,11 @@ impl fmt::Display for HttpClientError {
     }
 }
 
-/// Sends a request to an issuer, a token endpoint or a receiver of telemetry, through the proxy if there is one for it, and reads the response.
-/// The URI of the request is the whole URL.
+/// Sends a request to an issuer, a token endpoint or a receiver of telemetry, through the proxy if
+/// there is one for it, and reads the response. The URI of the request is the whole URL.
 ///
-/// Probes, operators' commands, external authorisation, the Kubernetes API and metadata services are on the same network, and use
-/// [`HttpTarget::direct`].
+/// Probes, operators' commands, external authorisation, the Kubernetes API and metadata services
+/// are on the same network, and use [`HttpTarget::direct`].
 pub(crate) async fn fetch(
     world: &dyn World,
     mut request: Request<Full<Bytes>>,
@@ -179,8 +182,8 @@ pub(crate) async fn fetch(
 impl<'a> HttpTarget<'a> {
     /// A target that is connected to without a proxy.
     ///
-    /// `authority` is the host that the request names. `tls` is set if the target speaks TLS; [`UpstreamTls::load`] also takes a custom CA
-    /// and a client certificate.
+    /// `authority` is the host that the request names. `tls` is set if the target speaks TLS;
+    /// [`UpstreamTls::load`] also takes a custom CA and a client certificate.
     pub fn direct(
         endpoint: &'a ConnectTarget,
         tls: Option<&'a UpstreamTls>,
@@ -194,7 +197,8 @@ impl<'a> HttpTarget<'a> {
         }
     }
 
-    /// Sends a request, whose URI has only a path and a query, and reads the response. `within` bounds all of it, name resolution included.
+    /// Sends a request, whose URI has only a path and a query, and reads the response. `within`
+    /// bounds all of it, name resolution included.
     pub async fn send(
         &self,
         world: &dyn World,
@@ -214,8 +218,8 @@ impl<'a> HttpTarget<'a> {
             .unwrap_or(Err(HttpClientError::TimedOut))
     }
 
-    /// Opens the connection. This is the first step of [`HttpTarget::send`], for code that needs the result of connecting before it sends
-    /// the request.
+    /// Opens the connection. This is the first step of [`HttpTarget::send`], for code that needs
+    /// the result of connecting before it sends the request.
     pub(crate) async fn connect(
         &self,
         world: &dyn World,
@@ -238,8 +242,8 @@ impl<'a> HttpTarget<'a> {
             .unwrap_or(Err(ConnectError::TimedOut))
     }
 
-    /// Sends a request on an open connection and reads the response: the second step of [`HttpTarget::send`]. It has no deadline of its
-    /// own.
+    /// Sends a request on an open connection and reads the response: the second step of
+    /// [`HttpTarget::send`]. It has no deadline of its own.
     pub(crate) async fn send_on(
         &self,
         connection: DialedConnection,
@@ -359,7 +363,8 @@ mod tests {
     use config::EndpointProtocol;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// Sends a request to a server on loopback that writes `response` and keeps the connection open.
+    /// Sends a request to a server on loopback that writes `response` and keeps the connection
+    /// open.
     async fn exchange(response: &str, limit: BodyLimit) -> Result<HttpResponse, HttpClientError> {
         let world = RealWorld::new();
         let mut listener = world

@@ -1,7 +1,9 @@
-//! Reads secrets and certificates from Azure Key Vault. Each is treated as a file whose path is its Key Vault URL.
+//! Reads secrets and certificates from Azure Key Vault. Each is treated as a file whose path is its
+//! Key Vault URL.
 //!
-//! The first read of a secret waits for the vault. Later reads use a copy in memory, which [`KeyVault::follow`] refreshes. When a secret is
-//! rotated, its file appears as modified, and the node reloads as it does when a file on disk changes.
+//! The first read of a secret waits for the vault. Later reads use a copy in memory, which
+//! [`KeyVault::follow`] refreshes. When a secret is rotated, its file appears as modified, and the
+//! node reloads as it does when a file on disk changes.
 
 mod answer;
 mod client;
@@ -37,8 +39,9 @@ const REFRESH_DEFAULT: Duration = Duration::from_secs(60);
 
 /// Fetches, caches and refreshes the Azure Key Vault secrets that this process uses.
 pub struct KeyVault {
-    /// The network, clock and disk for requests to Key Vault. This disk reads only local files and never resolves a path as a Key Vault
-    /// URL, so that no file needed to reach a vault comes from a vault.
+    /// The network, clock and disk for requests to Key Vault. This disk reads only local files and
+    /// never resolves a path as a Key Vault URL, so that no file needed to reach a vault comes from
+    /// a vault.
     world: RealWorld,
     environment: Arc<HashMap<String, String>>,
     secrets: Mutex<Secrets>,
@@ -67,17 +70,20 @@ impl KeyVault {
         }
     }
 
-    /// Sets the path of the node's configuration file, from which `[key_vault]` and `state_dir` are read.
+    /// Sets the path of the node's configuration file, from which `[key_vault]` and `state_dir` are
+    /// read.
     pub fn use_settings_of(&self, own_file: &Path) {
         lock(&self.asking).own_file = Some(own_file.to_path_buf());
     }
 
-    /// Sets the directory with the saved copies of secrets, for a start at which the node's own configuration file cannot be read.
+    /// Sets the directory with the saved copies of secrets, for a start at which the node's own
+    /// configuration file cannot be read.
     pub fn use_copies_in(&self, state_dir: &Path) {
         lock(&self.asking).state_dir = Some(state_dir.to_path_buf());
     }
 
-    /// Refreshes each Key Vault secret when it is due, and saves copies to disk. Only a running node does this.
+    /// Refreshes each Key Vault secret when it is due, and saves copies to disk. Only a running
+    /// node does this.
     pub async fn follow(self: Arc<Self>, world: Arc<dyn World>) {
         loop {
             if lock(&self.secrets).has_work(self.world.now()) {
@@ -94,7 +100,8 @@ impl KeyVault {
         offload(world, move || self.refresh()).await;
     }
 
-    /// Records which values of secrets are being served. To be called when a configuration with these files is served.
+    /// Records which values of secrets are being served. To be called when a configuration with
+    /// these files is served.
     pub fn mark_served(&self, files: &[PathBuf]) {
         lock(&self.secrets).mark_served(
             files.iter().filter_map(|file| VaultSecret::of_path(file)),
@@ -102,8 +109,8 @@ impl KeyVault {
         );
     }
 
-    /// After a failed start, reverts Key Vault secrets to the values that the last live configuration used. Returns whether any has
-    /// changed.
+    /// After a failed start, reverts Key Vault secrets to the values that the last live
+    /// configuration used. Returns whether any has changed.
     pub fn return_to_served(&self) -> bool {
         lock(&self.secrets).return_to_served()
     }
@@ -148,7 +155,8 @@ impl KeyVault {
         }
     }
 
-    /// Fetches the wanted secrets. Blocks until the vaults have answered, or have been found to be down.
+    /// Fetches the wanted secrets. Blocks until the vaults have answered, or have been found to be
+    /// down.
     fn ask(&self, asking: &mut Asking, wanted: &[VaultSecret]) {
         if wanted.is_empty() {
             return;

@@ -1,7 +1,8 @@
 //! Client for the Kubernetes API server.
 //!
-//! The client authenticates as the pod's service account. The account's token and the server's CA certificate are reread for each request,
-//! because the kubelet replaces them while the node runs. Requests never go through a proxy.
+//! The client authenticates as the pod's service account. The account's token and the server's CA
+//! certificate are reread for each request, because the kubelet replaces them while the node runs.
+//! Requests never go through a proxy.
 
 mod collection;
 mod outage_log;
@@ -36,7 +37,8 @@ use std::{collections::HashMap, fmt, io, path::PathBuf, sync::Arc, time::Duratio
 /// How long a request may take, or the start of a watch.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest response that is read, in bytes. The server refuses objects of more than 1.5 MiB, but lists have many.
+/// The longest response that is read, in bytes. The server refuses objects of more than 1.5 MiB,
+/// but lists have many.
 const RESPONSE_MAX: usize = 16 << 20;
 
 /// Where the API server is, and how to sign in.
@@ -128,7 +130,8 @@ impl KubernetesApi {
         self.send(Method::PUT, path, Some(object)).await
     }
 
-    /// Opens a watch for the changes of a collection since `version`. The API server ends it after `duration`.
+    /// Opens a watch for the changes of a collection since `version`. The API server ends it after
+    /// `duration`.
     pub async fn watch(
         &self,
         collection: &Collection,
@@ -282,8 +285,8 @@ impl ApiConnection {
 }
 
 impl ApiError {
-    /// Builds the error for a request that the API server has refused. `status_object` is the body of the response, an object of kind
-    /// `Status`.
+    /// Builds the error for a request that the API server has refused. `status_object` is the body
+    /// of the response, an object of kind `Status`.
     fn refused(status: StatusCode, status_object: &Value) -> Self {
         let message = status_object["message"]
             .as_str()
@@ -316,7 +319,8 @@ impl ApiError {
             .is_some_and(|status| status == StatusCode::CONFLICT)
     }
 
-    /// Whether the API server no longer knows the changes since a version (410). The collection then has to be listed again.
+    /// Whether the API server no longer knows the changes since a version (410). The collection
+    /// then has to be listed again.
     pub fn is_too_old(&self) -> bool {
         self.status()
             .is_some_and(|status| status == StatusCode::GONE)

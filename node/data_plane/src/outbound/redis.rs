@@ -1,12 +1,14 @@
-//! Keeps the state of rate limits with `backend = "redis"` in Redis. `responses.rs` stores cached responses in Redis and `streams.rs`
-//! stores queues, each through a separate [`RedisStore`]. `connector.rs` keeps each of them connected.
+//! Keeps the state of rate limits with `backend = "redis"` in Redis. `responses.rs` stores cached
+//! responses in Redis and `streams.rs` stores queues, each through a separate [`RedisStore`].
+//! `connector.rs` keeps each of them connected.
 //!
-//! All requests share one connection. While Redis is not connected, or when a reply takes longer than the `wait` setting, the node falls
-//! back to its local count. The connection is closed after an error or after `MISSES_MAX` consecutive late replies. A new connection is
-//! used only once Redis has replied on it within `wait`.
+//! All requests share one connection. While Redis is not connected, or when a reply takes longer
+//! than the `wait` setting, the node falls back to its local count. The connection is closed after
+//! an error or after `MISSES_MAX` consecutive late replies. A new connection is used only once
+//! Redis has replied on it within `wait`.
 //!
-//! The token bucket works as in `actors/src/limiter/bucket.rs`: it is stored as the time at which it will be full again, measured by the
-//! Redis server's clock.
+//! The token bucket works as in `actors/src/limiter/bucket.rs`: it is stored as the time at which
+//! it will be full again, measured by the Redis server's clock.
 
 mod bounded_stream;
 mod cluster_nodes;
@@ -36,13 +38,14 @@ use std::{
 };
 use tokio::{sync::Notify, time::timeout};
 
-/// The Redis script that takes tokens from the buckets of all given rate limit keys or from none. The arguments of each key: the time
-/// between two tokens and the time that an empty bucket takes to fill, both in microseconds, the cost, and a sum of flags: 1 if a refusal
-/// is enforced, 2 if the bucket may be below empty, by 31 days at most, and 4 if the cost is taken whatever is left. Returns for each key
-/// whether it grants, and in how many microseconds its bucket is full.
+/// The Redis script that takes tokens from the buckets of all given rate limit keys or from none.
+/// The arguments of each key: the time between two tokens and the time that an empty bucket takes
+/// to fill, both in microseconds, the cost, and a sum of flags: 1 if a refusal is enforced, 2 if
+/// the bucket may be below empty, by 31 days at most, and 4 if the cost is taken whatever is left.
+/// Returns for each key whether it grants, and in how many microseconds its bucket is full.
 ///
-/// Lua numbers are floats. Times are counted from the start of 2026, which keeps them accurate to a few nanoseconds; the tolerance of 0.01
-/// microseconds covers rounding errors.
+/// Lua numbers are floats. Times are counted from the start of 2026, which keeps them accurate to a
+/// few nanoseconds; the tolerance of 0.01 microseconds covers rounding errors.
 const TAKE: &str = r"
 local time = redis.call('TIME')
 local now = (time[1] - 1767225600) * 1000000 + time[2]
@@ -78,7 +81,8 @@ const MESSAGE_MAX: usize = 300;
 /// How long each step of connecting may take, and each command that no request waits for.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often a Redis connection is probed. One that passes the first of these probes counts as stable.
+/// How often a Redis connection is probed. One that passes the first of these probes counts as
+/// stable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a connection is for.
@@ -143,8 +147,8 @@ impl RedisStore {
         self.settings.load().is_some()
     }
 
-    /// Configures the Redis connection for queues. `wait` is the longest timeout of any queue. Without queues, the connection stays for the
-    /// messages that earlier queues have left.
+    /// Configures the Redis connection for queues. `wait` is the longest timeout of any queue.
+    /// Without queues, the connection stays for the messages that earlier queues have left.
     pub(crate) fn keep_for_queues(
         &self,
         settings: Option<&config::RedisConfig>,
@@ -178,13 +182,14 @@ impl RedisStore {
         self.connection.load().is_some()
     }
 
-    /// Takes tokens in Redis from all of these rate limits or from none, and returns a verdict for each. `None` if Redis does not reply in
-    /// time.
+    /// Takes tokens in Redis from all of these rate limits or from none, and returns a verdict for
+    /// each. `None` if Redis does not reply in time.
     pub(crate) async fn take(&self, takes: &[LimitCheck<'_>]) -> Option<Vec<RemoteVerdict>> {
         self.run_take(takes, false).await
     }
 
-    /// Deducts the actual cost of admitted requests from their token buckets in Redis, also from buckets that have too few tokens.
+    /// Deducts the actual cost of admitted requests from their token buckets in Redis, also from
+    /// buckets that have too few tokens.
     pub(crate) async fn charge(&self, charges: &[LimitCheck<'_>]) {
         self.run_take(charges, true).await;
     }
@@ -235,7 +240,8 @@ impl RedisStore {
         }
     }
 
-    /// Gives up a failed connection. Requests do not wait for Redis until another connection has replied in time.
+    /// Gives up a failed connection. Requests do not wait for Redis until another connection has
+    /// replied in time.
     fn give_up(&self, connection: &Arc<RedisConnection>, why: String) {
         connection.failure.get_or_init(|| why);
         connection.given_up.notify_one();
@@ -268,8 +274,9 @@ impl RedisStore {
     }
 }
 
-/// Builds the Redis key `{prefix}:rest`. A Redis Cluster places keys by the text in braces (the hash tag). That is the same in all of
-/// shoal's keys, because a Lua script needs all of its keys on one server.
+/// Builds the Redis key `{prefix}:rest`. A Redis Cluster places keys by the text in braces (the
+/// hash tag). That is the same in all of shoal's keys, because a Lua script needs all of its keys
+/// on one server.
 fn redis_key(settings: &config::RedisConfig, rest: &str) -> String {
     format!("{{{}}}:{rest}", settings.prefix)
 }
@@ -279,7 +286,8 @@ fn limit_key(settings: &config::RedisConfig, limit: &str, key: KeyHash) -> Strin
     redis_key(settings, &format!("{limit}:{hash:016x}{check:08x}"))
 }
 
-/// Parses the target of a Redis Cluster redirection. A target without a host means another port on `by`, the server that sent it.
+/// Parses the target of a Redis Cluster redirection. A target without a host means another port on
+/// `by`, the server that sent it.
 fn redirect_target(to: &str, by: &RedisServer) -> Option<RedisServer> {
     let (host, port) = to.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']);
@@ -294,8 +302,9 @@ fn redirect_target(to: &str, by: &RedisServer) -> Option<RedisServer> {
 }
 
 impl RedisConnection {
-    /// Counts a late Redis reply, and returns whether that makes `MISSES_MAX` in a row. `before` is the count at the time the request was
-    /// sent, so that requests that were sent together count as one.
+    /// Counts a late Redis reply, and returns whether that makes `MISSES_MAX` in a row. `before` is
+    /// the count at the time the request was sent, so that requests that were sent together count
+    /// as one.
     fn is_one_too_many(&self, before: u32) -> bool {
         self.misses
             .compare_exchange(before, before + 1, Relaxed, Relaxed)
@@ -304,7 +313,8 @@ impl RedisConnection {
     }
 }
 
-/// The seed with which nodes without a cluster hash rate limit keys. It is the same for all nodes with the same Redis password.
+/// The seed with which nodes without a cluster hash rate limit keys. It is the same for all nodes
+/// with the same Redis password.
 pub fn limiter_seed(settings: &config::RedisConfig) -> [u8; 16] {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(b"shoal limits ");
@@ -319,7 +329,8 @@ pub fn limiter_seed(settings: &config::RedisConfig) -> [u8; 16] {
     std::array::from_fn(|at| digest.as_ref()[at])
 }
 
-/// Logs a change in a Redis server's state as one line on standard error, truncated and without control characters.
+/// Logs a change in a Redis server's state as one line on standard error, truncated and without
+/// control characters.
 fn log_change(server: &RedisServer, what: &str) {
     // Part of it may be a text from Redis.
     let what: String = what
@@ -330,7 +341,8 @@ fn log_change(server: &RedisServer, what: &str) {
     log::write_line(format_args!("redis {server}: {what}"));
 }
 
-/// Parses the reply of the rate limit script [`TAKE`] into a verdict for each of `count` keys. Returns `None` if it has another form.
+/// Parses the reply of the rate limit script [`TAKE`] into a verdict for each of `count` keys.
+/// Returns `None` if it has another form.
 fn parse_reply(reply: &[i64], count: usize) -> Option<Vec<RemoteVerdict>> {
     let read = |pair: &[i64]| match *pair {
         [granted @ (0 | 1), debt] if debt >= 0 => Some(RemoteVerdict {

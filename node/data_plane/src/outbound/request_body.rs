@@ -1,5 +1,5 @@
-//! Streams a request body from the caller to an endpoint. Counts its bytes, enforces limits on its size and transfer rate, and buffers it
-//! while a retry may need it.
+//! Streams a request body from the caller to an endpoint. Counts its bytes, enforces limits on its
+//! size and transfer rate, and buffers it while a retry may need it.
 
 use crate::{
     bodies::copy::BodyWatcher,
@@ -40,7 +40,8 @@ const RATE_GRACE: Duration = Duration::from_secs(10);
 /// The shortest time between two checks of whether a paused body may still pause.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How many batches of gRPC messages are translated from one body frame before the task yields. A few compressed bytes can be much work.
+/// How many batches of gRPC messages are translated from one body frame before the task yields. A
+/// few compressed bytes can be much work.
 const BATCHES_MAX: u8 = 2;
 
 /// The request body that one attempt sends.
@@ -55,12 +56,14 @@ pub(crate) enum UploadBody {
     },
 }
 
-/// The progress of a request body, shared between the request's context and the upstream attempt that reads the body.
+/// The progress of a request body, shared between the request's context and the upstream attempt
+/// that reads the body.
 #[derive(Default)]
 pub(crate) struct UploadStatus {
     bytes: AtomicU64,
     end_code: AtomicU8,
-    /// Whether the upload is waiting for the caller to send more data, rather than for the endpoint.
+    /// Whether the upload is waiting for the caller to send more data, rather than for the
+    /// endpoint.
     is_waiting_for_caller: AtomicBool,
     /// Whether the body may pause: a response has begun, or the protocol lets both sides pause.
     may_pause: AtomicBool,
@@ -123,18 +126,20 @@ impl UploadStatus {
         self.is_waiting_for_caller.load(Relaxed)
     }
 
-    /// Whether the endpoint may be waiting for the rest of the request body, in which case a slow response is not the endpoint's fault.
+    /// Whether the endpoint may be waiting for the rest of the request body, in which case a slow
+    /// response is not the endpoint's fault.
     pub(crate) fn holds_up_endpoint(&self) -> bool {
         self.is_waiting_for_caller() || self.failure().is_some()
     }
 
-    /// Lets the caller pause its upload without counting as too slow. The response's idle timeout still bounds how long both sides may be
-    /// silent.
+    /// Lets the caller pause its upload without counting as too slow. The response's idle timeout
+    /// still bounds how long both sides may be silent.
     pub(crate) fn allow_pauses(&self) {
         self.may_pause.store(true, Relaxed);
     }
 
-    /// Makes pauses count towards the upload's time limits again, because another upstream attempt begins or the response has ended.
+    /// Makes pauses count towards the upload's time limits again, because another upstream attempt
+    /// begins or the response has ended.
     pub(crate) fn forbid_pauses(&self) {
         self.may_pause.store(false, Relaxed);
     }
@@ -143,7 +148,8 @@ impl UploadStatus {
         self.may_pause.load(Relaxed)
     }
 
-    /// Handles a deadline that has passed during a wait for the request body: fails the upload as too slow, unless the caller may pause.
+    /// Handles a deadline that has passed during a wait for the request body: fails the upload as
+    /// too slow, unless the caller may pause.
     pub(crate) fn deadline_passed(&self) {
         if !self.may_pause() {
             self.fail(UploadFailure::TooSlow);
@@ -181,14 +187,15 @@ pub(crate) struct UploadLimits {
     pub(crate) rate_min: u64,
 }
 
-/// The caller's request body, with limits on its size, pauses and transfer rate. Only time spent waiting for the caller counts towards the
-/// time limits.
+/// The caller's request body, with limits on its size, pauses and transfer rate. Only time spent
+/// waiting for the caller counts towards the time limits.
 pub(crate) struct LimitedUpload {
     incoming: IncomingBody,
     limits: UploadLimits,
     status: Arc<UploadStatus>,
     world: Arc<dyn World>,
-    /// Body data that was read from the caller and counted, but could not be sent to the endpoint, and is kept for another attempt.
+    /// Body data that was read from the caller and counted, but could not be sent to the endpoint,
+    /// and is kept for another attempt.
     unsent: Bytes,
     waiting_since: Option<Instant>,
     waited: Duration,
@@ -202,7 +209,8 @@ struct Translation {
     messages: RequestStream,
     /// The body's trailers, which follow the last message.
     trailers: Option<HeaderMap>,
-    /// The number of message batches produced since this task last read from the caller or yielded to other tasks.
+    /// The number of message batches produced since this task last read from the caller or yielded
+    /// to other tasks.
     batches: u8,
 }
 
@@ -227,12 +235,14 @@ impl LimitedUpload {
         }
     }
 
-    /// Adds an observer that sees the request body as the caller sends it. Must be called before any of the body is read.
+    /// Adds an observer that sees the request body as the caller sends it. Must be called before
+    /// any of the body is read.
     pub(crate) fn show_to(&mut self, watcher: Box<dyn BodyWatcher>) {
         self.watchers.push(watcher);
     }
 
-    /// Makes the upload translate the request body into gRPC messages, each as soon as it has arrived.
+    /// Makes the upload translate the request body into gRPC messages, each as soon as it has
+    /// arrived.
     pub(crate) fn translate(&mut self, messages: RequestStream) {
         self.translation = Some(Box::new(Translation {
             messages,
@@ -313,9 +323,9 @@ impl LimitedUpload {
         Poll::Ready(self.filter(frame.transpose().map_err(|_| UploadFailure::Broken)))
     }
 
-    /// Every frame of the body passes this function, and then its end (`None`), before it is sent to an endpoint or kept for another
-    /// attempt. Filters over the byte stream belong here. One that changes the length also has to change [`Self::is_end_stream`] and
-    /// [`Self::size_hint`].
+    /// Every frame of the body passes this function, and then its end (`None`), before it is sent
+    /// to an endpoint or kept for another attempt. Filters over the byte stream belong here. One
+    /// that changes the length also has to change [`Self::is_end_stream`] and [`Self::size_hint`].
     fn filter(
         &mut self,
         frame: Result<Option<Frame<Bytes>>, UploadFailure>,
@@ -423,7 +433,8 @@ impl LimitedUpload {
 }
 
 impl Translation {
-    /// Passes the next frame of the request body to the gRPC translation. Trailers or `None` end the body.
+    /// Passes the next frame of the request body to the gRPC translation. Trailers or `None` end
+    /// the body.
     fn take(&mut self, frame: Option<Frame<Bytes>>) {
         match frame.map(Frame::into_data) {
             Some(Ok(data)) => self.messages.push(data),
@@ -447,7 +458,8 @@ struct ReplayState {
     rest: Option<Box<LimitedUpload>>,
     frames: VecDeque<Bytes>,
     size: usize,
-    /// The number of frames dropped from the retry buffer because the request body grew past `KEPT_MAX`.
+    /// The number of frames dropped from the retry buffer because the request body grew past
+    /// `KEPT_MAX`.
     lost: usize,
     trailers: Option<HeaderMap>,
 }
@@ -468,7 +480,8 @@ impl ReplayBuffer {
         })
     }
 
-    /// Creates a retry buffer for a request body that is already complete in memory. It is kept for retries whatever its length.
+    /// Creates a retry buffer for a request body that is already complete in memory. It is kept for
+    /// retries whatever its length.
     pub(crate) fn whole(body: Bytes) -> Arc<Self> {
         let length = SizeHint::with_exact(body.len() as u64);
         let state = ReplayState {
@@ -489,7 +502,8 @@ impl ReplayBuffer {
         self.lock().rest.take()
     }
 
-    /// Adds an observer that sees the request body. Must be called before any upstream attempt has read the body.
+    /// Adds an observer that sees the request body. Must be called before any upstream attempt has
+    /// read the body.
     pub(crate) fn show_to(&self, mut watcher: Box<dyn BodyWatcher>) {
         let mut state = self.lock();
         match &mut state.rest {
@@ -569,7 +583,8 @@ impl UploadBody {
         }
     }
 
-    /// Puts back a piece of the request body that was read but could not be sent, so that the next read returns it again.
+    /// Puts back a piece of the request body that was read but could not be sent, so that the next
+    /// read returns it again.
     pub(crate) fn restore_piece(&mut self, piece: Bytes) {
         match self {
             Self::Empty => {}

@@ -1,11 +1,13 @@
 //! Connections from shoal to the endpoints of services.
 //!
-//! An [`Upstream`] holds the connections to one endpoint. It is identified by its service, host, address, TLS settings and protocol, and
-//! outlives reloads: if a revision does not change an endpoint, all of its connections stay, even idle ones.
+//! An [`Upstream`] holds the connections to one endpoint. It is identified by its service, host,
+//! address, TLS settings and protocol, and outlives reloads: if a revision does not change an
+//! endpoint, all of its connections stay, even idle ones.
 //!
-//! HTTP/1.1 connections have no tasks of their own. The request that holds one also polls it, so that an exchange needs no wake-up between
-//! tasks. An idle connection costs nothing until a request takes it or the pool's actor checks it. HTTP/2 connections are shared by many
-//! requests, and each has a task.
+//! HTTP/1.1 connections have no tasks of their own. The request that holds one also polls it, so
+//! that an exchange needs no wake-up between tasks. An idle connection costs nothing until a
+//! request takes it or the pool's actor checks it. HTTP/2 connections are shared by many requests,
+//! and each has a task.
 
 mod connect;
 mod first_use;
@@ -59,8 +61,8 @@ use suspects::{SuspectEndpoints, SuspectReporter};
 /// Identifies an upstream. Endpoints with equal keys share one.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct UpstreamKey {
-    /// The endpoint's service. Services that name the same endpoint do not share an upstream: each has its own limits and its own view of
-    /// the endpoint's health.
+    /// The endpoint's service. Services that name the same endpoint do not share an upstream: each
+    /// has its own limits and its own view of the endpoint's health.
     service: ServiceName,
     endpoint: Endpoint,
     /// The resolved address. A host with several addresses may be several endpoints.
@@ -71,7 +73,8 @@ struct UpstreamKey {
     proxy_protocol: Option<ProxyProtocolVersion>,
 }
 
-/// All upstreams of a node. A new revision of the configuration finds those of the previous one here.
+/// All upstreams of a node. A new revision of the configuration finds those of the previous one
+/// here.
 #[derive(Default)]
 pub struct Upstreams {
     // Weak, so that an upstream closes its connections once no revision and no request uses it.
@@ -79,10 +82,11 @@ pub struct Upstreams {
     pub name_servers: NameServers,
     /// Regions whose members report the service as unhealthy there, by service.
     pub(crate) unhealthy_regions: ArcSwap<UnhealthyRegions>,
-    /// A coarse clock that increases every [`pool::TICK`]. Ages of connections are counted in ticks, so that returning one to the pool
-    /// reads no time.
+    /// A coarse clock that increases every [`pool::TICK`]. Ages of connections are counted in
+    /// ticks, so that returning one to the pool reads no time.
     tick: Arc<AtomicU32>,
-    /// Bounds the growth of all HTTP/2 windows of the node, including those of callers' connections.
+    /// Bounds the growth of all HTTP/2 windows of the node, including those of callers'
+    /// connections.
     pub windows: Arc<WindowBudget>,
     events: Arc<EventLog>,
     pub(crate) used: Arc<first_use::UsedServices>,
@@ -101,7 +105,8 @@ impl Upstreams {
         }
     }
 
-    /// Whether the service is reported as unhealthy in this region. Its endpoints there then rank after those of other remote regions.
+    /// Whether the service is reported as unhealthy in this region. Its endpoints there then rank
+    /// after those of other remote regions.
     pub(crate) fn is_region_unhealthy(
         &self,
         service: &ServiceConfig,
@@ -117,8 +122,9 @@ impl Upstreams {
 
     /// Returns the upstream of an endpoint, or creates one without connections.
     ///
-    /// `tls` is set if the endpoint speaks TLS. An existing upstream keeps its own TLS settings until the new revision is live and calls
-    /// [`Upstream::renew_tls`]. `breaker` belongs to the service.
+    /// `tls` is set if the endpoint speaks TLS. An existing upstream keeps its own TLS settings
+    /// until the new revision is live and calls [`Upstream::renew_tls`]. `breaker` belongs to the
+    /// service.
     pub(crate) fn find_or_create(
         &self,
         service: &ServiceConfig,
@@ -137,13 +143,15 @@ impl Upstreams {
             proxy_protocol: service.proxy_protocol,
         };
         let mut known = lock(&self.known);
-        // Only before the table would grow: a pass for each new endpoint would take the square of their number.
+        // Only before the table would grow: a pass for each new endpoint would take the square of
+        // their number.
         if known.len() == known.capacity() {
             known.retain(|_, upstream| upstream.strong_count() > 0);
             let kept = known.len();
             known.reserve(kept);
         }
-        // A service that was removed and added again has a new breaker, which an old upstream does not report to.
+        // A service that was removed and added again has a new breaker, which an old upstream does
+        // not report to.
         let same = |upstream: &Arc<Upstream>| Arc::ptr_eq(upstream.load.breaker(), breaker);
         if let Some(upstream) = known.get(&key).and_then(Weak::upgrade).filter(same) {
             return upstream;
@@ -167,7 +175,8 @@ impl Upstreams {
         upstream
     }
 
-    /// Creates an upstream that is no endpoint of a service, and so has no actors, health or events. `name` is for the log.
+    /// Creates an upstream that is no endpoint of a service, and so has no actors, health or
+    /// events. `name` is for the log.
     pub(crate) fn without_service(
         &self,
         name: &str,
@@ -190,7 +199,8 @@ impl Upstreams {
         ))
     }
 
-    /// The state of every endpoint that a revision or a request still uses, with the name of its service.
+    /// The state of every endpoint that a revision or a request still uses, with the name of its
+    /// service.
     pub(crate) fn states(&self) -> Vec<(ServiceName, Arc<EndpointState>)> {
         let known = lock(&self.known);
         known
@@ -201,9 +211,11 @@ impl Upstreams {
             .collect()
     }
 
-    /// Counts ticks for as long as the node runs. No actor does this, so that connections age even while actors restart.
+    /// Counts ticks for as long as the node runs. No actor does this, so that connections age even
+    /// while actors restart.
     pub async fn count_ticks(&self) {
-        // An interval makes up for late ticks. With sleeps, the count would fall behind the clocks of endpoints.
+        // An interval makes up for late ticks. With sleeps, the count would fall behind the clocks
+        // of endpoints.
         let mut interval = tokio::time::interval(pool::TICK);
         loop {
             interval.tick().await;

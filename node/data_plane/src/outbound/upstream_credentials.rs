@@ -1,8 +1,10 @@
-//! The credentials that shoal adds to requests for a service's endpoints, configured by `credentials` in `[service.NAME]`.
+//! The credentials that shoal adds to requests for a service's endpoints, configured by
+//! `credentials` in `[service.NAME]`.
 //!
-//! Static credentials are available immediately. Access tokens are fetched in advance by a background task of the service ([`TokenTask`]),
-//! so that requests only read them. Only requests that arrive before the first token have to wait. Tokens for `[redis]` are fetched in the
-//! same way. Tokens that depend on the caller are fetched by its request.
+//! Static credentials are available immediately. Access tokens are fetched in advance by a
+//! background task of the service ([`TokenTask`]), so that requests only read them. Only requests
+//! that arrive before the first token have to wait. Tokens for `[redis]` are fetched in the same
+//! way. Tokens that depend on the caller are fetched by its request.
 
 mod exchange;
 mod renewal;
@@ -28,7 +30,8 @@ use std::{
 
 /// The credentials of one service in one revision of the configuration.
 pub enum ServiceCredentials {
-    /// A credential header for endpoints whose value is fixed for as long as this configuration is live.
+    /// A credential header for endpoints whose value is fixed for as long as this configuration is
+    /// live.
     Fixed {
         name: HeaderName,
         value: HeaderValue,
@@ -42,7 +45,8 @@ pub enum ServiceCredentials {
 }
 
 impl ServiceCredentials {
-    /// Loads the credentials of a service. Blocks on files. A token is taken over from `before` if it was issued for the same settings.
+    /// Loads the credentials of a service. Blocks on files. A token is taken over from `before` if
+    /// it was issued for the same settings.
     pub(crate) fn prepare(
         credentials: &UpstreamCredentials,
         before: Option<&Self>,
@@ -108,8 +112,9 @@ impl ServiceCredentials {
         }
     }
 
-    /// Replaces the caller's header by the service's fixed credentials, or removes `Authorization` if the service uses tokens. Must be
-    /// called before the route's header edits, which take precedence.
+    /// Replaces the caller's header by the service's fixed credentials, or removes `Authorization`
+    /// if the service uses tokens. Must be called before the route's header edits, which take
+    /// precedence.
     pub(crate) fn replace(&self, headers: &mut HeaderMap) {
         match self {
             Self::Fixed { name, value } => _ = headers.insert(name, value.clone()),
@@ -117,7 +122,8 @@ impl ServiceCredentials {
         }
     }
 
-    /// Removes the fixed credentials that [`Self::replace`] has added, from a copy of the request that goes to another service.
+    /// Removes the fixed credentials that [`Self::replace`] has added, from a copy of the request
+    /// that goes to another service.
     pub(crate) fn remove(&self, headers: &mut HeaderMap) {
         if let Self::Fixed { name, value } = self
             && headers.get(name) == Some(value)

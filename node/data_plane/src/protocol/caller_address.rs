@@ -1,11 +1,12 @@
 //! Determines where a request comes from, and writes the forwarded headers for the endpoint.
 //!
-//! The connection gives the peer's address, and forwarded headers list the earlier hops. Only entries written by trusted proxies are used:
-//! the list is read from right to left, and the first untrusted address is the caller's. Entries that the caller wrote itself are dropped.
-//! By default no network is trusted, so every forwarded header is overwritten.
+//! The connection gives the peer's address, and forwarded headers list the earlier hops. Only
+//! entries written by trusted proxies are used: the list is read from right to left, and the first
+//! untrusted address is the caller's. Entries that the caller wrote itself are dropped. By default
+//! no network is trusted, so every forwarded header is overwritten.
 //!
-//! If a trusted proxy sends both `X-Forwarded-For` and `Forwarded` (RFC 7239), the former counts: a proxy that knows only `X-Forwarded-For`
-//! passes on the other as its caller wrote it.
+//! If a trusted proxy sends both `X-Forwarded-For` and `Forwarded` (RFC 7239), the former counts: a
+//! proxy that knows only `X-Forwarded-For` passes on the other as its caller wrote it.
 
 mod forwarded;
 mod header_text;
@@ -20,11 +21,13 @@ use strum::IntoStaticStr;
 
 pub(crate) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(crate) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-/// The `X-Real-IP` header, from which some endpoints read the caller's address instead of from `X-Forwarded-For`.
+/// The `X-Real-IP` header, from which some endpoints read the caller's address instead of from
+/// `X-Forwarded-For`.
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// The most entries of `X-Forwarded-For` or `Forwarded` that are examined to find the caller's address.
+/// The most entries of `X-Forwarded-For` or `Forwarded` that are examined to find the caller's
+/// address.
 const HOPS_MAX: usize = 20;
 
 /// What the connection says about its peer.
@@ -55,7 +58,8 @@ impl Scheme {
         }
     }
 
-    /// Parses a scheme that a proxy has forwarded. Some proxies send `wss` or `ws` for the handshake of a WebSocket.
+    /// Parses a scheme that a proxy has forwarded. Some proxies send `wss` or `ws` for the
+    /// handshake of a WebSocket.
     fn read(text: &str) -> Option<Self> {
         match text {
             _ if text.eq_ignore_ascii_case("https") || text.eq_ignore_ascii_case("wss") => {
@@ -69,14 +73,16 @@ impl Scheme {
     }
 }
 
-/// The address, scheme and host of a request's caller, taken from the connection and from the forwarded headers of trusted proxies.
+/// The address, scheme and host of a request's caller, taken from the connection and from the
+/// forwarded headers of trusted proxies.
 #[derive(Clone, Debug)]
 pub struct RequestOrigin {
     /// The caller's address. An IPv4 address is never in its IPv6-mapped form.
     pub client_ip: IpAddr,
     /// The scheme that the caller used towards the first trusted proxy, or towards shoal.
     pub scheme: Scheme,
-    /// The original host, if a trusted proxy has forwarded a valid one. `None` means the request's own `Host`.
+    /// The original host, if a trusted proxy has forwarded a valid one. `None` means the request's
+    /// own `Host`.
     pub host: Option<HeaderValue>,
     /// The address that sent the request to shoal.
     hop: IpAddr,
@@ -84,19 +90,22 @@ pub struct RequestOrigin {
     chain: ForwardedChain,
 }
 
-/// Which header lists the addresses between the caller and shoal, and how many of its last entries trusted proxies have written.
+/// Which header lists the addresses between the caller and shoal, and how many of its last entries
+/// trusted proxies have written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ForwardedChain {
     None,
     XForwardedFor(usize),
     Forwarded(usize),
-    /// The caller's address came from a header listed in `client_ip_headers`. No addresses from `X-Forwarded-For` or `Forwarded` are kept.
+    /// The caller's address came from a header listed in `client_ip_headers`. No addresses from
+    /// `X-Forwarded-For` or `Forwarded` are kept.
     Named,
 }
 
 impl RequestOrigin {
-    /// Finds the caller of a request by following the forwarded addresses back from the connection's peer to the first untrusted one.
-    /// Headers are read only if the peer is a trusted proxy.
+    /// Finds the caller of a request by following the forwarded addresses back from the
+    /// connection's peer to the first untrusted one. Headers are read only if the peer is a trusted
+    /// proxy.
     pub fn determine(connected: ConnectionFacts, headers: &HeaderMap, trusted: &[IpNet]) -> Self {
         let hop = connected.proxied.unwrap_or(connected.peer).to_canonical();
         let scheme = if connected.tls {
@@ -130,7 +139,8 @@ impl RequestOrigin {
                 trusted,
             );
             self.chain = ForwardedChain::Forwarded(believed);
-            // If the last address is a trusted proxy's, that proxy wrote the next element, although it may hide its caller's address there.
+            // If the last address is a trusted proxy's, that proxy wrote the next element, although
+            // it may hide its caller's address there.
             let written = elements
                 .nearest_first()
                 .take(believed + usize::from(is_trusted(self.client_ip, trusted)));
@@ -154,7 +164,8 @@ impl RequestOrigin {
         }
     }
 
-    /// Takes the caller's address from the first of `names` that the request of a trusted proxy has, and from no other header.
+    /// Takes the caller's address from the first of `names` that the request of a trusted proxy
+    /// has, and from no other header.
     #[inline(never)]
     pub fn read_named(&mut self, headers: &HeaderMap, names: &[HeaderName], trusted: &[IpNet]) {
         (self.client_ip, self.chain) = (self.hop, ForwardedChain::None);
@@ -176,8 +187,8 @@ impl RequestOrigin {
         }
     }
 
-    /// Sets `client_ip` to each forwarded address in turn, and stops at the first that is not a trusted proxy. Returns the number of hops
-    /// used.
+    /// Sets `client_ip` to each forwarded address in turn, and stops at the first that is not a
+    /// trusted proxy. Returns the number of hops used.
     fn walk(&mut self, hops: impl Iterator<Item = Option<IpAddr>>, trusted: &[IpNet]) -> usize {
         let mut believed = 0;
         for hop in hops.take(HOPS_MAX) {
@@ -196,8 +207,9 @@ impl RequestOrigin {
         self.hop_trusted
     }
 
-    /// Rewrites `X-Forwarded-*`, `Forwarded` and `X-Real-IP` for the endpoint, so that they contain only what shoal has seen itself or
-    /// trusted proxies have reported. `host` is the request's own `Host`.
+    /// Rewrites `X-Forwarded-*`, `Forwarded` and `X-Real-IP` for the endpoint, so that they contain
+    /// only what shoal has seen itself or trusted proxies have reported. `host` is the request's
+    /// own `Host`.
     pub fn write_headers(&self, headers: &mut HeaderMap, host: Option<&HeaderValue>) {
         let chain = self.trusted_chain(headers);
         let has_forwarded = headers.contains_key(FORWARDED);
@@ -214,7 +226,8 @@ impl RequestOrigin {
         );
         headers.insert(X_FORWARDED_PROTO, self.scheme.header_value());
         if self.hop_trusted && headers.contains_key(X_REAL_IP) {
-            // A trusted proxy may pass on its caller's `X-Real-IP`. Its last line counts only if it sends no other header about its caller.
+            // A trusted proxy may pass on its caller's `X-Real-IP`. Its last line counts only if it
+            // sends no other header about its caller.
             let has_other_header = self.chain != ForwardedChain::None || has_forwarded;
             let real_ip = if has_other_header {
                 None
@@ -238,7 +251,8 @@ impl RequestOrigin {
         }
     }
 
-    /// Returns the forwarded addresses that trusted proxies have reported, the farthest from shoal (the caller's) first.
+    /// Returns the forwarded addresses that trusted proxies have reported, the farthest from shoal
+    /// (the caller's) first.
     fn trusted_chain(&self, headers: &HeaderMap) -> SmallVec<[IpAddr; 4]> {
         let mut chain = SmallVec::new();
         match self.chain {
@@ -299,7 +313,8 @@ pub(crate) fn address_text(address: IpAddr) -> AddressText {
     text
 }
 
-/// Builds the value of `X-Forwarded-For` from `far` followed by `near`, in a buffer of `N` bytes. Each address takes at most 48 bytes.
+/// Builds the value of `X-Forwarded-For` from `far` followed by `near`, in a buffer of `N` bytes.
+/// Each address takes at most 48 bytes.
 fn list<const N: usize>(far: &[IpAddr], near: IpAddr) -> HeaderValue {
     let mut text = HeaderText::<N>::new();
     for address in far.iter().chain([&near]) {
@@ -359,11 +374,12 @@ fn is_trusted(address: IpAddr, trusted: &[IpNet]) -> bool {
     trusted.iter().any(|network| network.contains(&address))
 }
 
-/// The bytes by which a limit counts an address: all of an IPv4 address, and the /64 network of an IPv6 address, because a caller usually
-/// has at least that many.
+/// The bytes by which a limit counts an address: all of an IPv4 address, and the /64 network of an
+/// IPv6 address, because a caller usually has at least that many.
 pub fn address_key(address: IpAddr) -> [u8; 17] {
     let mut key = [0; 17];
-    // A NAT64 translator maps all IPv4 addresses into one IPv6 network (RFC 6052, section 2.1), so they are counted as IPv4.
+    // A NAT64 translator maps all IPv4 addresses into one IPv6 network (RFC 6052, section 2.1), so
+    // they are counted as IPv4.
     let translated = |address: IpAddr| match address {
         IpAddr::V6(six)
             if six

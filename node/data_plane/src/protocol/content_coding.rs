@@ -2,7 +2,8 @@
 
 use strum::{EnumCount, IntoStaticStr, VariantArray};
 
-/// A compression format for `Content-Encoding`. If a caller has no preference, the earliest variant that it accepts is used.
+/// A compression format for `Content-Encoding`. If a caller has no preference, the earliest variant
+/// that it accepts is used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum ContentCoding {

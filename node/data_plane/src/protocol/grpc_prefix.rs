@@ -1,8 +1,10 @@
-//! Reads and writes the five bytes before each message of gRPC, gRPC-Web and Connect: one of flags, and four with the message's length.
+//! Reads and writes the five bytes before each message of gRPC, gRPC-Web and Connect: one of flags,
+//! and four with the message's length.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct GrpcPrefix {
-    /// 0 for a plain message, 1 for a compressed one. gRPC-Web and Connect use other bits to mark the end of a stream.
+    /// 0 for a plain message, 1 for a compressed one. gRPC-Web and Connect use other bits to mark
+    /// the end of a stream.
     pub(crate) flags: u8,
     /// The length of the message without the prefix, in bytes.
     pub(crate) length: usize,

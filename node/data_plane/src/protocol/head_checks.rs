@@ -1,18 +1,24 @@
-//! Refuses a request head that two parsers could read differently, and removes headers that concern one connection only.
+//! Refuses a request head that two parsers could read differently, and removes headers that concern
+//! one connection only.
 //!
-//! An ambiguous head is refused, never repaired, and shoal serialises each forwarded head from its parsed form. A single pass over the
-//! headers runs all checks and notes which headers to remove, so that most requests are scanned only once.
+//! An ambiguous head is refused, never repaired, and shoal serialises each forwarded head from its
+//! parsed form. A single pass over the headers runs all checks and notes which headers to remove,
+//! so that most requests are scanned only once.
 //!
-//! For HTTP/1, hyper has already refused malformed heads, folded lines, NUL and bare CR, names that are not tokens, lengths that are not
-//! numbers or differ, and `Transfer-Encoding` in HTTP/1.0 or not ending in `chunked`. For HTTP/2, h2 has refused connection headers, `te`
-//! other than `trailers`, upper case, repeated or late pseudo-headers, and differing lengths. hyper also normalises some input, which
-//! therefore can neither be refused here nor reach an endpoint: it drops `Content-Length` beside `Transfer-Encoding` and closes the
-//! connection after the response, folds a repeated equal length into one, cuts a fragment off the target, and reads a lone LF as a line
-//! end. Where it costs nothing, the checks here do not rely on the codec.
+//! For HTTP/1, hyper has already refused malformed heads, folded lines, NUL and bare CR, names that
+//! are not tokens, lengths that are not numbers or differ, and `Transfer-Encoding` in HTTP/1.0 or
+//! not ending in `chunked`. For HTTP/2, h2 has refused connection headers, `te` other than
+//! `trailers`, upper case, repeated or late pseudo-headers, and differing lengths. hyper also
+//! normalises some input, which therefore can neither be refused here nor reach an endpoint: it
+//! drops `Content-Length` beside `Transfer-Encoding` and closes the connection after the response,
+//! folds a repeated equal length into one, cuts a fragment off the target, and reads a lone LF as a
+//! line end. Where it costs nothing, the checks here do not rely on the codec.
 //!
-//! Only this module checks transfer codings other than `chunked`, `Host` (missing, repeated, malformed, or different from the target's
-//! authority), userinfo, schemes, end-to-end headers listed in `Connection`, quotes in header names, CONNECT, TRACE, and all sizes. Headers
-//! with an underscore in their name are removed, forwarded or refused, depending on the listener's configuration.
+//! Only this module checks transfer codings other than `chunked`, `Host` (missing, repeated,
+//! malformed, or different from the target's authority), userinfo, schemes, end-to-end headers
+//! listed in `Connection`, quotes in header names, CONNECT, TRACE, and all sizes. Headers with an
+//! underscore in their name are removed, forwarded or refused, depending on the listener's
+//! configuration.
 
 mod connection;
 mod field;
@@ -71,7 +77,8 @@ pub enum RequestHeadError {
     NamedByConnection,
     /// An HTTP/2 request has a connection-specific header, which that protocol forbids.
     ConnectionSpecific,
-    /// A name with an underscore, which some endpoints read as a hyphen, on a listener that refuses it.
+    /// A name with an underscore, which some endpoints read as a hyphen, on a listener that refuses
+    /// it.
     Underscore,
     /// A header name contains an invalid byte.
     Name,
@@ -124,9 +131,11 @@ impl Error for RequestHeadError {}
 /// The protocol that a request asks to upgrade to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Upgrade {
-    /// `GET` with `Upgrade: websocket` in HTTP/1.1 (RFC 6455), or an extended CONNECT in HTTP/2 (RFC 8441).
+    /// `GET` with `Upgrade: websocket` in HTTP/1.1 (RFC 6455), or an extended CONNECT in HTTP/2
+    /// (RFC 8441).
     WebSocket,
-    /// An upgrade other than a WebSocket handshake. Set only once the route is known to be `transparent`, which passes it on.
+    /// An upgrade other than a WebSocket handshake. Set only once the route is known to be
+    /// `transparent`, which passes it on.
     Other,
 }
 
@@ -169,7 +178,8 @@ impl CheckedHead {
         self.fields.contains(FieldKind::Cookie)
     }
 
-    /// Whether the request asks for an upgrade other than a WebSocket, which only a `transparent` route passes on.
+    /// Whether the request asks for an upgrade other than a WebSocket, which only a `transparent`
+    /// route passes on.
     #[inline]
     pub(crate) fn offers_other_upgrade(&self) -> bool {
         self.fields.contains(FieldKind::OtherUpgrade)
@@ -224,7 +234,8 @@ pub fn check_head(
     found.conclude(parts, extended)
 }
 
-/// Removes from a request's trailers the fields that have a meaning only in a head, and those that only shoal may set.
+/// Removes from a request's trailers the fields that have a meaning only in a head, and those that
+/// only shoal may set.
 pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
     let is_ordinary = |name: &str| {
         field::is_token(name) && !name.contains('_') && FieldKind::of(name) == FieldKind::Ordinary
@@ -256,7 +267,8 @@ fn check_target(parts: &Parts, bounds: &ListenerBounds) -> Result<usize, Request
         (None, Some(_)) => return Err(RequestHeadError::TargetForm),
         (None, None) => 0,
     };
-    // An HTTP/2 request's `:path` lacks the origin. It is counted all the same, so that the limit is the same in both versions.
+    // An HTTP/2 request's `:path` lacks the origin. It is counted all the same, so that the limit
+    // is the same in both versions.
     let length = origin + path;
     if length as u64 > bounds.uri_size.0 {
         Err(RequestHeadError::TargetLength)
@@ -457,8 +469,8 @@ fn is_length(value: &[u8]) -> bool {
         && str::from_utf8(value).is_ok_and(|digits| digits.parse::<u64>().is_ok())
 }
 
-/// Whether an external service may change this header: not those that frame a message or concern its connection, and not those that name the
-/// client.
+/// Whether an external service may change this header: not those that frame a message or concern
+/// its connection, and not those that name the client.
 pub(crate) fn is_editable(name: &HeaderName) -> bool {
     matches!(
         FieldKind::of(name.as_str()),
@@ -466,8 +478,9 @@ pub(crate) fn is_editable(name: &HeaderName) -> bool {
     )
 }
 
-/// Removes the headers that only shoal may set and, unless the peer is a `trusted` proxy, forwarded headers such as `X-Forwarded-For`. Must
-/// be called before any decision is based on a header. A header that carries API keys stays until the key has been checked.
+/// Removes the headers that only shoal may set and, unless the peer is a `trusted` proxy, forwarded
+/// headers such as `X-Forwarded-For`. Must be called before any decision is based on a header. A
+/// header that carries API keys stays until the key has been checked.
 pub fn remove_untrusted_headers(
     headers: &mut HeaderMap,
     head: &CheckedHead,
@@ -484,10 +497,11 @@ pub fn remove_untrusted_headers(
     }
 }
 
-/// Removes the headers that must not reach an endpoint: hop-by-hop headers, and any remaining headers that only shoal may set.
+/// Removes the headers that must not reach an endpoint: hop-by-hop headers, and any remaining
+/// headers that only shoal may set.
 ///
-/// `te` is kept only as `trailers`, and `Host` is kept. Cookies that HTTP/2 has split are joined again, because only HTTP/2 may split them
-/// (RFC 9113, section 8.2.3).
+/// `te` is kept only as `trailers`, and `Host` is kept. Cookies that HTTP/2 has split are joined
+/// again, because only HTTP/2 may split them (RFC 9113, section 8.2.3).
 pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
     if head.fields.has_hop_by_hop() {
         strip_connection(headers, &head.fields, connection::may_nominate);
@@ -517,11 +531,11 @@ pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
     }
 }
 
-/// Whether the head of a response gives the length of its body in exactly one way. A switch of protocols, which HTTP/2 does not have, is
-/// refused, too.
+/// Whether the head of a response gives the length of its body in exactly one way. A switch of
+/// protocols, which HTTP/2 does not have, is refused, too.
 ///
-/// hyper prefers an encoding to a length beside it, and reads a body with an unknown encoding until the connection ends. In both cases
-/// shoal would forward something that the endpoint has not said.
+/// hyper prefers an encoding to a length beside it, and reads a body with an unknown encoding until
+/// the connection ends. In both cases shoal would forward something that the endpoint has not said.
 pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return false;
@@ -546,7 +560,8 @@ pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
     }
 }
 
-/// Removes the hop-by-hop headers from a response. `Trailer` stays, because it announces trailers to the caller.
+/// Removes the hop-by-hop headers from a response. `Trailer` stays, because it announces trailers
+/// to the caller.
 ///
 /// End-to-end headers stay, also if the endpoint's `Connection` names them.
 pub fn strip_response(headers: &mut HeaderMap) {

@@ -1,4 +1,5 @@
-//! `HeaderMap` helpers that are cheaper than its own methods: they reuse allocations and find headers to remove in one pass.
+//! `HeaderMap` helpers that are cheaper than its own methods: they reuse allocations and find
+//! headers to remove in one pass.
 
 use http::{HeaderMap, HeaderName};
 use std::cell::Cell;
@@ -10,7 +11,8 @@ thread_local! {
     static SPARE: Cell<Option<HeaderMap>> = const { Cell::new(None) };
 }
 
-/// An empty map with room for `count` names, in the memory that [`recycle`] has kept if there is any.
+/// An empty map with room for `count` names, in the memory that [`recycle`] has kept if there is
+/// any.
 pub(crate) fn with_capacity(count: usize) -> HeaderMap {
     SPARE
         .take()
@@ -26,7 +28,8 @@ pub(crate) fn recycle(mut headers: HeaderMap) {
     }
 }
 
-/// Removes the headers whose names `which` chooses. One pass costs less than a search for each of several names that are seldom there.
+/// Removes the headers whose names `which` chooses. One pass costs less than a search for each of
+/// several names that are seldom there.
 pub(crate) fn remove_all(headers: &mut HeaderMap, which: impl Fn(&HeaderName) -> bool) {
     let names: Vec<HeaderName> = headers.keys().filter(|name| which(name)).cloned().collect();
     for name in names {

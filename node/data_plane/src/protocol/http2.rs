@@ -1,5 +1,5 @@
-//! Shared by HTTP/2 connections to callers and to endpoints: receiving bodies, sending bodies, and flow-control windows that grow with the
-//! bandwidth.
+//! Shared by HTTP/2 connections to callers and to endpoints: receiving bodies, sending bodies, and
+//! flow-control windows that grow with the bandwidth.
 
 mod body_receiver;
 mod body_sender;
@@ -22,7 +22,8 @@ pub(crate) fn declared_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// Removes the fields that HTTP/2 forbids. Received messages have none left at this point, but the configuration may have added some.
+/// Removes the fields that HTTP/2 forbids. Received messages have none left at this point, but the
+/// configuration may have added some.
 pub(crate) fn remove_connection_headers(headers: &mut HeaderMap) {
     remove_all(headers, |name| {
         matches!(
@@ -32,7 +33,8 @@ pub(crate) fn remove_connection_headers(headers: &mut HeaderMap) {
     });
 }
 
-/// Marks a value that never comes again, so that it takes no place in the compression table and evicts no other field.
+/// Marks a value that never comes again, so that it takes no place in the compression table and
+/// evicts no other field.
 pub(crate) fn keep_out_of_table(value: Option<&mut http::HeaderValue>) {
     if let Some(value) = value {
         value.set_sensitive(true);

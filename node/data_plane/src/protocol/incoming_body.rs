@@ -1,4 +1,5 @@
-//! The request body as it is received from the caller's connection, and the interim (1xx) responses that are sent to the caller.
+//! The request body as it is received from the caller's connection, and the interim (1xx) responses
+//! that are sent to the caller.
 
 use crate::protocol::{head_checks, http2::ReceivedBody};
 use bytes::Bytes;
@@ -20,25 +21,27 @@ use std::{
 
 pub enum IncomingBody {
     Empty,
-    /// A request body that was read completely into memory, such as to check its signature or for an external processor, and has not been
-    /// forwarded.
+    /// A request body that was read completely into memory, such as to check its signature or for
+    /// an external processor, and has not been forwarded.
     Whole(Bytes),
     /// A body that the node writes itself, piece by piece, and ends by dropping the sender.
     Own(tokio::sync::mpsc::UnboundedReceiver<Bytes>),
-    /// A body that comes from the file of a buffered upload, or of which a part has been read already.
+    /// A body that comes from the file of a buffered upload, or of which a part has been read
+    /// already.
     Buffered(BoxBody<Bytes, Box<dyn Error + Send + Sync>>),
     H1(Incoming),
     H2 {
         body: ReceivedBody,
-        /// Set while the caller waits for `100 Continue`, which is sent when the body is first read.
+        /// Set while the caller waits for `100 Continue`, which is sent when the body is first
+        /// read.
         expects: Option<Arc<InterimResponses>>,
         stream: u32,
         trailers: Arc<dyn TrailerCheck>,
     },
 }
 
-/// Asks an HTTP/2 connection whether a request's trailers were malformed. This is needed because the codec drops pseudo-header fields in
-/// trailers without an error.
+/// Asks an HTTP/2 connection whether a request's trailers were malformed. This is needed because
+/// the codec drops pseudo-header fields in trailers without an error.
 pub trait TrailerCheck: Send + Sync {
     /// Whether the trailers of a stream make its request malformed.
     fn is_malformed(&self, stream: u32) -> bool;
@@ -137,7 +140,8 @@ impl InterimResponses {
         self.waker.wake();
     }
 
-    /// Registers the task to be woken by the next interim response. Must be called before the first [`InterimResponses::take`].
+    /// Registers the task to be woken by the next interim response. Must be called before the first
+    /// [`InterimResponses::take`].
     pub(crate) fn register(&self, cx: &Context<'_>) {
         self.waker.register(cx.waker());
     }

@@ -1,9 +1,11 @@
 //! Writes JSON without serde, for output that is generated for every request.
 //!
-//! Arbitrary bytes are encoded as a valid single-line JSON string that is safe to show in a terminal: control characters are escaped,
-//! including Unicode control characters and those that change the text direction.
+//! Arbitrary bytes are encoded as a valid single-line JSON string that is safe to show in a
+//! terminal: control characters are escaped, including Unicode control characters and those that
+//! change the text direction.
 
-/// Writes a string with its quotes. It is cut after `max` bytes and then ends with `…`. Bytes that are not UTF-8 become U+FFFD.
+/// Writes a string with its quotes. It is cut after `max` bytes and then ends with `…`. Bytes that
+/// are not UTF-8 become U+FFFD.
 pub fn write_string(out: &mut Vec<u8>, text: &[u8], max: usize) {
     out.push(b'"');
     match truncate(text, max) {
@@ -17,7 +19,8 @@ pub fn write_string(out: &mut Vec<u8>, text: &[u8], max: usize) {
     out.push(b'"');
 }
 
-/// Returns the first `max` bytes of a longer text, or a few less so that no character is cut in half.
+/// Returns the first `max` bytes of a longer text, or a few less so that no character is cut in
+/// half.
 fn truncate(text: &[u8], max: usize) -> Option<&[u8]> {
     if text.len() <= max {
         return None;
@@ -30,7 +33,8 @@ fn truncate(text: &[u8], max: usize) -> Option<&[u8]> {
     Some(&text[..end])
 }
 
-/// For each byte value, whether it is copied into a JSON string as it is: printable ASCII except `"` and `\`.
+/// For each byte value, whether it is copied into a JSON string as it is: printable ASCII except
+/// `"` and `\`.
 const PLAIN: [bool; 256] = {
     let mut plain = [false; 256];
     let mut byte = 0x20;
@@ -41,7 +45,8 @@ const PLAIN: [bool; 256] = {
     plain
 };
 
-/// Whether a string needs no JSON escapes. Most need none, and testing eight bytes at once shows that sooner.
+/// Whether a string needs no JSON escapes. Most need none, and testing eight bytes at once shows
+/// that sooner.
 pub(crate) fn is_plain(text: &[u8]) -> bool {
     let (words, rest) = text.as_chunks();
     let is_plain = |word: &[u8; 8]| is_plain_word(u64::from_ne_bytes(*word));
@@ -52,8 +57,9 @@ pub(crate) fn is_plain(text: &[u8]) -> bool {
         )
 }
 
-/// Whether none of the eight bytes in `word` needs a JSON escape. Each part of the expression sets the high bit of the bytes of one kind,
-/// such as quotes. Only such a byte carries into its neighbour, so carries do not change the result.
+/// Whether none of the eight bytes in `word` needs a JSON escape. Each part of the expression sets
+/// the high bit of the bytes of one kind, such as quotes. Only such a byte carries into its
+/// neighbour, so carries do not change the result.
 fn is_plain_word(word: u64) -> bool {
     let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
     let equal_to = |byte: u8| (word ^ each(byte)).wrapping_sub(each(1));

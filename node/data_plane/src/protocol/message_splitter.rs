@@ -1,8 +1,10 @@
-//! Splits the bytes of an HTTP/1 caller into messages, so that hyper never holds bytes of two of them.
+//! Splits the bytes of an HTTP/1 caller into messages, so that hyper never holds bytes of two of
+//! them.
 //!
-//! A head ends with its first empty line. hyper gets it without any byte that follows, and then reports how long the body is, so that no
-//! field is parsed here. Only the framing of a chunked body is parsed, and more strictly than by hyper: hyper accepts a bare line feed in
-//! the trailer section, and could then take the next request for a part of it (RFC 9112, section 7.1.2).
+//! A head ends with its first empty line. hyper gets it without any byte that follows, and then
+//! reports how long the body is, so that no field is parsed here. Only the framing of a chunked
+//! body is parsed, and more strictly than by hyper: hyper accepts a bare line feed in the trailer
+//! section, and could then take the next request for a part of it (RFC 9112, section 7.1.2).
 
 use memchr::memmem::Finder;
 use std::{error::Error, fmt, io, sync::LazyLock};
@@ -16,7 +18,8 @@ pub(crate) enum BodyLength {
     Tunnel,
 }
 
-/// Splits the bytes of an HTTP/1 connection into requests. The variant says which part of a request the next byte belongs to.
+/// Splits the bytes of an HTTP/1 connection into requests. The variant says which part of a request
+/// the next byte belongs to.
 #[derive(Debug, Default)]
 pub(crate) enum MessageSplitter {
     /// Before a request line. Empty lines may come first.
@@ -30,8 +33,8 @@ pub(crate) enum MessageSplitter {
     Tunnel,
 }
 
-/// The line-ending bytes at the end of an incomplete request head. They are remembered to detect the empty line that ends the head, even if
-/// it is split between two reads.
+/// The line-ending bytes at the end of an incomplete request head. They are remembered to detect
+/// the empty line that ends the head, even if it is split between two reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LineEnd {
     None,
@@ -42,7 +45,8 @@ pub(crate) enum LineEnd {
 /// Why a message is malformed. The bytes after it cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MalformedMessage {
-    /// hyper has asked for more bytes although the request head is complete, so it disagrees about where the head ends.
+    /// hyper has asked for more bytes although the request head is complete, so it disagrees about
+    /// where the head ends.
     Head,
     /// The target has a `#` in it.
     Fragment,
@@ -97,7 +101,8 @@ impl MessageSplitter {
         };
     }
 
-    /// Whether the connection is between two requests, so that the next byte may be the first of a request line.
+    /// Whether the connection is between two requests, so that the next byte may be the first of a
+    /// request line.
     pub(crate) fn is_between(&self) -> bool {
         matches!(self, Self::Between)
     }
@@ -209,7 +214,8 @@ enum ChunkPart {
 }
 
 impl ChunkScanner {
-    /// Scans the next bytes of a chunked body. Returns the offset just after the body's end, if that is in `bytes`.
+    /// Scans the next bytes of a chunked body. Returns the offset just after the body's end, if
+    /// that is in `bytes`.
     fn end(&mut self, bytes: &[u8]) -> Result<Option<usize>, MalformedMessage> {
         let mut at = 0;
         while at < bytes.len() {

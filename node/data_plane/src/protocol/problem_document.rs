@@ -7,7 +7,8 @@ use http::StatusCode;
 /// The `Content-Type` of a response with a [`ProblemDocument`].
 pub const CONTENT_TYPE: &str = "application/problem+json";
 
-/// The length in bytes at which strings in a problem document are truncated, because they may quote the caller.
+/// The length in bytes at which strings in a problem document are truncated, because they may quote
+/// the caller.
 const TEXT_MAX: usize = 1024;
 
 /// What went wrong with one request, for the caller.
@@ -16,7 +17,8 @@ pub struct ProblemDocument<'a> {
     pub status: StatusCode,
     /// The error code, which `shoal error CODE` explains.
     pub code: &'a str,
-    /// The problem's `type` URI (RFC 9457): IANA's where one is registered, `/errors/CODE` otherwise.
+    /// The problem's `type` URI (RFC 9457): IANA's where one is registered, `/errors/CODE`
+    /// otherwise.
     pub kind: &'a str,
     /// A summary of the error, the same for every problem with this code.
     pub title: &'a str,
@@ -24,7 +26,8 @@ pub struct ProblemDocument<'a> {
     pub detail: Option<&'a str>,
     pub request_id: &'a str,
     pub trace_id: Option<&'a str>,
-    /// The extension members (RFC 9457) that this kind of error adds to the JSON object, such as `retry_after_s`.
+    /// The extension members (RFC 9457) that this kind of error adds to the JSON object, such as
+    /// `retry_after_s`.
     pub extra: &'a [(&'a str, ProblemValue<'a>)],
 }
 

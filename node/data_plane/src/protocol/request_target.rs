@@ -1,16 +1,19 @@
 //! Normalises a request's path before anything is decided by it.
 //!
-//! Routes, deny rules and limits match the normal form, and the endpoint receives the same bytes, so that no spelling of a path is matched
-//! as one and served as another. There is one exception: a character that a segment may contain unescaped, such as `:`, is matched
-//! unescaped and sent as it came, because some endpoints tell `%3A` from `:`.
+//! Routes, deny rules and limits match the normal form, and the endpoint receives the same bytes,
+//! so that no spelling of a path is matched as one and served as another. There is one exception: a
+//! character that a segment may contain unescaped, such as `:`, is matched unescaped and sent as it
+//! came, because some endpoints tell `%3A` from `:`.
 //!
-//! In the normal form, unreserved characters are not escaped (RFC 3986, section 6.2.2), all other escapes are in upper case, and everything
-//! that a URI may not contain is escaped, including a percent sign that begins no escape. There are no dot segments, and no empty segments
-//! except the last. Bytes that are not UTF-8 stay escaped.
+//! In the normal form, unreserved characters are not escaped (RFC 3986, section 6.2.2), all other
+//! escapes are in upper case, and everything that a URI may not contain is escaped, including a
+//! percent sign that begins no escape. There are no dot segments, and no empty segments except the
+//! last. Bytes that are not UTF-8 stay escaped.
 //!
-//! Escaped slashes, semicolons, double escapes and merged slashes are flagged, and the matched route decides whether to allow them. An
-//! ambiguous path, which an endpoint could interpret as a different path, is an error. Only a `transparent` (pass-through) route accepts
-//! such a path, and `readings` lists its interpretations for that route.
+//! Escaped slashes, semicolons, double escapes and merged slashes are flagged, and the matched
+//! route decides whether to allow them. An ambiguous path, which an endpoint could interpret as a
+//! different path, is an error. Only a `transparent` (pass-through) route accepts such a path, and
+//! `readings` lists its interpretations for that route.
 
 mod host;
 mod path_normaliser;
@@ -35,7 +38,8 @@ use std::{borrow::Cow, error::Error, fmt};
 pub struct NormalPath<'a> {
     /// The normalised path. It is borrowed if the request's path was already in normal form.
     pub text: Cow<'a, str>,
-    /// The path for matching, with needless escapes such as `%3A` for `:` decoded. `None` if the path has no such escapes.
+    /// The path for matching, with needless escapes such as `%3A` for `:` decoded. `None` if the
+    /// path has no such escapes.
     pub unescaped: Option<Box<str>>,
     /// Whether the path contains `%2F` or `%5C`.
     pub encoded_slash: bool,
@@ -48,7 +52,8 @@ pub struct NormalPath<'a> {
 }
 
 impl<'a> NormalPath<'a> {
-    /// Wraps one of the ways in which an endpoint may interpret a path ([`PathReadings`]), so that it is matched unchanged.
+    /// Wraps one of the ways in which an endpoint may interpret a path ([`PathReadings`]), so that
+    /// it is matched unchanged.
     pub(crate) fn of_reading(reading: &'a str) -> Self {
         Self {
             text: reading.into(),
@@ -60,12 +65,14 @@ impl<'a> NormalPath<'a> {
         }
     }
 
-    /// Returns the form of the path that routes and rate limits are matched against, with needless escapes decoded.
+    /// Returns the form of the path that routes and rate limits are matched against, with needless
+    /// escapes decoded.
     pub fn match_text(&self) -> &str {
         self.unescaped.as_deref().unwrap_or(&self.text)
     }
 
-    /// The rest of the path, as the endpoint receives it, after the segments of `prefix`. `None` if the path does not begin with them.
+    /// The rest of the path, as the endpoint receives it, after the segments of `prefix`. `None` if
+    /// the path does not begin with them.
     pub fn strip_prefix(&self, prefix: &str) -> Option<&str> {
         let rest = strip_prefix(self.match_text(), prefix)?;
         if self.unescaped.is_none() || rest == "/" {
@@ -90,7 +97,8 @@ pub enum TargetError {
     Backslash,
     /// A dot, a slash or a control character in more bytes than UTF-8 allows.
     Encoding,
-    /// An escaped percent sign that would make an escape of a reserved character if it were unescaped once more.
+    /// An escaped percent sign that would make an escape of a reserved character if it were
+    /// unescaped once more.
     DoubleEncoding,
     /// A `..` that leads above the root.
     AboveRoot,
@@ -146,7 +154,8 @@ impl Error for TargetError {}
 
 /// Normalises a path. A path in normal form without escapes takes one scan and no allocation.
 ///
-/// The result is never longer than a path that is valid by RFC 3986. Each byte that a URI may not contain grows to three.
+/// The result is never longer than a path that is valid by RFC 3986. Each byte that a URI may not
+/// contain grows to three.
 pub fn normalise(path: &str) -> Result<NormalPath<'_>, TargetError> {
     match scan_normal(path.as_bytes()) {
         Some(semicolon) => Ok(NormalPath {
@@ -161,7 +170,8 @@ pub fn normalise(path: &str) -> Result<NormalPath<'_>, TargetError> {
     }
 }
 
-/// Whether all endpoints read the path alike: it is in normal form, and has no escape and no semicolon.
+/// Whether all endpoints read the path alike: it is in normal form, and has no escape and no
+/// semicolon.
 pub(crate) fn is_plain(path: &str) -> bool {
     scan_normal(path.as_bytes()) == Some(false)
 }
@@ -173,8 +183,9 @@ pub fn normalise_keeping_slashes(path: &str) -> Result<NormalPath<'static>, Targ
 
 /// Fills in a path template. Captures come from a path in normal form and are inserted unchanged.
 ///
-/// If an empty capture leaves two slashes side by side, they become one. Repeated slashes within a capture stay if `keep_slashes` is set. A
-/// capture can add no dot segment, query or fragment: that is an error.
+/// If an empty capture leaves two slashes side by side, they become one. Repeated slashes within a
+/// capture stay if `keep_slashes` is set. A capture can add no dot segment, query or fragment: that
+/// is an error.
 pub fn render_template<'a>(
     template: &PathTemplate,
     keep_slashes: bool,
@@ -216,7 +227,8 @@ pub fn render_template<'a>(
     }
 }
 
-/// Removes whole segments from the beginning of a path. `None` if the path does not begin with them.
+/// Removes whole segments from the beginning of a path. `None` if the path does not begin with
+/// them.
 pub fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     match path.strip_prefix(prefix.trim_end_matches('/'))? {
         "" => Some("/"),
@@ -232,7 +244,8 @@ mod tests {
     };
     use proptest::prelude::*;
 
-    /// `expected` is the normal form, followed by a space and the flags `S`, `;` and `2`, or the error.
+    /// `expected` is the normal form, followed by a space and the flags `S`, `;` and `2`, or the
+    /// error.
     fn check(path: &str, expected: &str) {
         let found = match normalise(path) {
             Ok(NormalPath {

@@ -1,11 +1,11 @@
 //! TLS towards callers ([`ServerTls`]) and towards endpoints ([`UpstreamTls`]).
 //!
-//! Both types are immutable, except for certificates obtained through ACME. A reload reads and checks all files, then swaps in a new
-//! instance, or keeps the old instance if there is an error. The crypto provider is always passed explicitly, so no other crate in the
-//! process can change it.
+//! Both types are immutable, except for certificates obtained through ACME. A reload reads and
+//! checks all files, then swaps in a new instance, or keeps the old instance if there is an error.
+//! The crypto provider is always passed explicitly, so no other crate in the process can change it.
 //!
-//! rustls speaks TLS 1.2 only with ephemeral keys and authenticated encryption, and nothing older. Early data is off: it
-//! can be replayed.
+//! rustls speaks TLS 1.2 only with ephemeral keys and authenticated encryption, and nothing older.
+//! Early data is off: it can be replayed.
 
 mod by_host;
 mod certificates;
@@ -68,7 +68,8 @@ pub type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<Vec<u8>>;
 pub struct ServerTls {
     config: Arc<ServerConfig>,
     certificates: Arc<ServerCertificates>,
-    /// A hash of the rules for client certificates, which a resumed session is not checked against again.
+    /// A hash of the rules for client certificates, which a resumed session is not checked against
+    /// again.
     client_rules: Digest,
     client_verifier: Option<Arc<dyn ClientCertVerifier>>,
     pub revocations: RevocationStatus,
@@ -77,7 +78,8 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// Loads a listener's TLS settings and every file that `tls` names. Certificates must be valid at the wall-clock time `wall`.
+    /// Loads a listener's TLS settings and every file that `tls` names. Certificates must be valid
+    /// at the wall-clock time `wall`.
     pub fn load(
         tls: &ListenerTls,
         http1: bool,
@@ -88,7 +90,8 @@ impl ServerTls {
         Self::load_beside(None, tls, (http1, http2), read, wall)
     }
 
-    /// Loads a listener's TLS settings, reusing the certificates of Kubernetes objects that `previous` has read.
+    /// Loads a listener's TLS settings, reusing the certificates of Kubernetes objects that
+    /// `previous` has read.
     pub fn load_beside(
         previous: Option<&Self>,
         tls: &ListenerTls,
@@ -154,7 +157,8 @@ impl ServerTls {
         })
     }
 
-    /// Returns the settings for a handshake at a listener, with tickets that open wherever `keys` are known.
+    /// Returns the settings for a handshake at a listener, with tickets that open wherever `keys`
+    /// are known.
     pub(crate) fn config_of(
         &self,
         listener: &ListenerName,
@@ -181,10 +185,12 @@ impl ServerTls {
         self.config.clone()
     }
 
-    /// Whether a request for `host` belongs on a connection that was opened for `sni`; if not, the answer is 421.
+    /// Whether a request for `host` belongs on a connection that was opened for `sni`; if not, the
+    /// answer is 421.
     ///
-    /// A caller that sends a server name gets the certificate of that name, and may request every host on it. One that sends none may request
-    /// any host: load balancers that encrypt again do so. `host` is in normal form and without a port. It is empty if the request has none.
+    /// A caller that sends a server name gets the certificate of that name, and may request every
+    /// host on it. One that sends none may request any host: load balancers that encrypt again do
+    /// so. `host` is in normal form and without a port. It is empty if the request has none.
     pub fn covers_host(&self, sni: Option<&str>, host: &str) -> bool {
         match sni {
             Some(sni) if sni.eq_ignore_ascii_case(host) => true,

@@ -1,7 +1,9 @@
-//! Transcodes HTTP/JSON requests into gRPC calls as `google.api.http` describes, and does the same for Connect protocol requests.
+//! Transcodes HTTP/JSON requests into gRPC calls as `google.api.http` describes, and does the same
+//! for Connect protocol requests.
 //!
-//! This module only transforms bytes and never waits; `request/features/grpc_call.rs` reads and sends them. JSON is converted to protobuf while it
-//! is parsed, and vice versa, because a tree of the values would need a hundred times the memory of the message.
+//! This module only transforms bytes and never waits; `request/features/grpc_call.rs` reads and
+//! sends them. JSON is converted to protobuf while it is parsed, and vice versa, because a tree of
+//! the values would need a hundred times the memory of the message.
 
 mod answer;
 mod binding;
@@ -55,10 +57,12 @@ use method_table::{MethodTable, NotFound};
 use std::{collections::HashMap, fmt, sync::Arc};
 use url_fields::UrlFields;
 
-/// A gRPC message's JSON form may be this many times `message_max`, because JSON adds a name to each value.
+/// A gRPC message's JSON form may be this many times `message_max`, because JSON adds a name to
+/// each value.
 const JSON_GROWTH_MAX: usize = 8;
 
-/// Translates HTTP requests into calls of a service's gRPC methods, by the HTTP bindings in its protobuf definitions.
+/// Translates HTTP requests into calls of a service's gRPC methods, by the HTTP bindings in its
+/// protobuf definitions.
 pub struct Transcoder {
     table: MethodTable,
     /// The bindings of HTTP paths to gRPC methods, in the order of the `.proto` files.
@@ -90,7 +94,8 @@ pub enum CallRefusal {
     TooLarge,
     /// A gRPC-Web call in base64 exceeds its size limit.
     TextTooLarge,
-    /// The gRPC method does not accept the request's `Content-Type`. The string says which types it accepts.
+    /// The gRPC method does not accept the request's `Content-Type`. The string says which types it
+    /// accepts.
     MediaType(&'static str),
     /// The request uses an unknown compression. The string lists the supported ones.
     Coding(String),
@@ -242,8 +247,9 @@ impl Transcoder {
         Ok(self.call(binding, captured))
     }
 
-    /// Overrides the path segments that are bound to gRPC message fields with values from `wanted`, and returns the new target, or `None`
-    /// if nothing changes. `wanted` gets a field's path within the body, as a list of names. It returns `None` to keep the segment, and
+    /// Overrides the path segments that are bound to gRPC message fields with values from `wanted`,
+    /// and returns the new target, or `None` if nothing changes. `wanted` gets a field's path
+    /// within the body, as a list of names. It returns `None` to keep the segment, and
     /// `Some(None)`, which is an error, if the field has to be replaced but has no value.
     pub(crate) fn with_fields(
         &self,
@@ -298,7 +304,8 @@ pub(crate) fn message_max(settings: &GrpcTranscoding) -> usize {
     usize::try_from(settings.message_max.0).unwrap_or(usize::MAX)
 }
 
-/// Turns a panic in `prepare` into an error. The protobuf libraries panic on some invalid definitions, which may come from any endpoint.
+/// Turns a panic in `prepare` into an error. The protobuf libraries panic on some invalid
+/// definitions, which may come from any endpoint.
 fn without_panic(
     prepare: impl FnOnce() -> Result<Transcoder, DefinitionError>,
 ) -> Result<Transcoder, DefinitionError> {
@@ -315,7 +322,8 @@ pub(crate) struct GrpcCall {
     binding: Arc<Binding>,
     /// The values of the path template's variables, taken from the request's path.
     captured: Vec<String>,
-    /// The query parameters that the route itself uses. They need not be fields of the gRPC message.
+    /// The query parameters that the route itself uses. They need not be fields of the gRPC
+    /// message.
     route_parameters: Vec<Arc<str>>,
     options: Arc<Options>,
 }
@@ -349,7 +357,8 @@ impl GrpcCall {
         self.binding.method.is_client_streaming() && !matches!(self.binding.body, BoundBody::None)
     }
 
-    /// Translates the messages of a body one by one, for a method that [takes a stream](Self::takes_stream).
+    /// Translates the messages of a body one by one, for a method that [takes a
+    /// stream](Self::takes_stream).
     pub(crate) fn request_stream(
         &self,
         query: &str,
@@ -377,7 +386,8 @@ impl GrpcCall {
         Ok(framed.into())
     }
 
-    /// Translates `body` and the fields from the URL into one length-prefixed gRPC message, and appends it to `to`.
+    /// Translates `body` and the fields from the URL into one length-prefixed gRPC message, and
+    /// appends it to `to`.
     fn append_message(
         &self,
         body: &[u8],
@@ -427,7 +437,8 @@ impl GrpcCall {
         self.options.unknown_fields == UnknownFields::Ignore
     }
 
-    /// Returns the format in which the caller gets a server-streaming response. `None` if the gRPC method returns a single message.
+    /// Returns the format in which the caller gets a server-streaming response. `None` if the gRPC
+    /// method returns a single message.
     pub(crate) fn stream_form(&self, headers: &HeaderMap) -> Option<StreamForm> {
         let form = || {
             if self.binding.is_response_raw() {

@@ -1,8 +1,9 @@
-//! The persistent message counters of a disk queue: taken = delivered + waiting + dead + discarded + lost, also across restarts.
+//! The persistent message counters of a disk queue: taken = delivered + waiting + dead +
+//! discarded + lost, also across restarts.
 //!
-//! The counters are written in place after each change, and synced only before a file is truncated or deleted, and after a loss. They never
-//! count a record that was not on stable storage, so a record that is missing at startup was not lost to a killed process or a power
-//! failure.
+//! The counters are written in place after each change, and synced only before a file is truncated
+//! or deleted, and after a loss. They never count a record that was not on stable storage, so a
+//! record that is missing at startup was not lost to a killed process or a power failure.
 
 use api::queues::Books;
 use bytes::{Buf as _, BufMut as _};
@@ -12,10 +13,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The directory of the queues' message counters. It is separate from that of the queues, so that the counters survive its loss.
+/// The directory of the queues' message counters. It is separate from that of the queues, so that
+/// the counters survive its loss.
 pub const DIRECTORY: &str = "queue-books";
 
-/// The size of a counters file: eight numbers and a CRC-32. That is less than a sector, so a write is never torn.
+/// The size of a counters file: eight numbers and a CRC-32. That is less than a sector, so a write
+/// is never torn.
 const LENGTH: usize = 68;
 
 /// The intact records in the files of a log, and how many of them are not finished.
@@ -25,7 +28,8 @@ pub(super) struct RecordCounts {
     pub(super) waiting: u64,
 }
 
-/// A queue's message counters, with the record counts of its waiting messages and of its dead letters.
+/// A queue's message counters, with the record counts of its waiting messages and of its dead
+/// letters.
 pub(super) type Balance = (Books, [RecordCounts; 2]);
 
 pub(super) struct BooksFile {
@@ -34,7 +38,8 @@ pub(super) struct BooksFile {
     written: Balance,
 }
 
-/// Reconciles the message counters of the last run with the records that the queue's files have now.
+/// Reconciles the message counters of the last run with the records that the queue's files have
+/// now.
 pub(super) fn reconciled((books, before): Balance, found: [RecordCounts; 2]) -> Books {
     let lacking = |had: RecordCounts, has: RecordCounts| {
         had.records

@@ -1,7 +1,8 @@
-//! The state that a queue shares with its broker connections, which are in `outbound`: messages to send, received messages, and the
-//! outcomes of their delivery.
+//! The state that a queue shares with its broker connections, which are in `outbound`: messages to
+//! send, received messages, and the outcomes of their delivery.
 //!
-//! A received message stays in the broker, which withholds it from other consumers until it is settled or its connection closes.
+//! A received message stays in the broker, which withholds it from other consumers until it is
+//! settled or its connection closes.
 
 use super::{BrokerMessage, Position, QueueRefusal};
 use cluster::lock;
@@ -19,8 +20,8 @@ pub(crate) struct BrokerLink {
     pub(crate) changed: Notify,
 }
 
-/// A message that waits to be sent to the broker. If `reply` is dropped without a result, the message counts as unconfirmed: it may or may
-/// not have been stored.
+/// A message that waits to be sent to the broker. If `reply` is dropped without a result, the
+/// message counts as unconfirmed: it may or may not have been stored.
 pub(crate) struct Outgoing {
     pub(crate) message: BrokerMessage,
     pub(crate) reply: oneshot::Sender<Result<(), QueueRefusal>>,
@@ -31,11 +32,14 @@ pub(crate) struct Inbox {
     /// How many more messages to request from the broker for delivery.
     pub(crate) wanted: usize,
     pub(crate) arrived: Vec<(Position, BrokerMessage)>,
-    /// The messages whose delivery has ended, to be reported to the broker. Each has the reason for its failure if it is a dead letter.
+    /// The messages whose delivery has ended, to be reported to the broker. Each has the reason for
+    /// its failure if it is a dead letter.
     settled: Vec<(Position, Option<String>)>,
-    /// The queue position that the next message from the broker gets. Its `file` field holds the number of the broker connection.
+    /// The queue position that the next message from the broker gets. Its `file` field holds the
+    /// number of the broker connection.
     next: Position,
-    /// The number of messages whose delivery has ended, but which have not been reported to the broker yet.
+    /// The number of messages whose delivery has ended, but which have not been reported to the
+    /// broker yet.
     unsent: usize,
 }
 
@@ -74,7 +78,8 @@ impl Inbox {
         at
     }
 
-    /// Takes the messages whose delivery has ended. The connection calls [`Self::sent`] once it has reported them to the broker.
+    /// Takes the messages whose delivery has ended. The connection calls [`Self::sent`] once it has
+    /// reported them to the broker.
     pub(crate) fn take_settled(&mut self) -> Vec<(Position, Option<String>)> {
         std::mem::take(&mut self.settled)
     }
@@ -87,7 +92,8 @@ impl Inbox {
         self.unsent > 0
     }
 
-    /// Forgets all messages received from the broker. The broker redelivers those whose outcome it has not been told.
+    /// Forgets all messages received from the broker. The broker redelivers those whose outcome it
+    /// has not been told.
     pub(crate) fn give_all_back(&mut self) {
         *self = Self {
             wanted: self.wanted,
@@ -99,7 +105,8 @@ impl Inbox {
         };
     }
 
-    /// Returns the position of the first message received on the current broker connection. Earlier messages are back in the broker.
+    /// Returns the position of the first message received on the current broker connection. Earlier
+    /// messages are back in the broker.
     pub(crate) fn first_held(&self) -> Position {
         Position {
             file: self.next.file,

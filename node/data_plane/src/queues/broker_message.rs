@@ -1,6 +1,8 @@
-//! The format of a queued request in a broker: the unchanged body, and the rest of the request in properties that other programs can read.
+//! The format of a queued request in a broker: the unchanged body, and the rest of the request in
+//! properties that other programs can read.
 //!
-//! Other programs can also write to the broker, so headers that identify a caller are trusted only if the message has shoal's signature.
+//! Other programs can also write to the broker, so headers that identify a caller are trusted only
+//! if the message has shoal's signature.
 
 use super::message::{Envelope, Message, MessageId};
 use aws_lc_rs::{digest, hmac};
@@ -16,17 +18,19 @@ use std::{collections::BTreeMap, num::NonZeroU64, time::SystemTime};
 
 const METHOD: &str = "http.method";
 const TARGET: &str = "http.target";
-/// The name prefix of a broker message's property that holds an HTTP header. Several values of the header are separated by line feeds.
+/// The name prefix of a broker message's property that holds an HTTP header. Several values of the
+/// header are separated by line feeds.
 const HEADER: &str = "http.header.";
 const RAW_QUERY: &str = "http.raw_query";
 const AFFINITY: &str = "shoal.affinity";
 const SIGNATURE: &str = "shoal.signature";
 
-/// The length limit of a message's ordering group: the longest session id that Azure Service Bus accepts.
+/// The length limit of a message's ordering group: the longest session id that Azure Service Bus
+/// accepts.
 const GROUP_LENGTH_MAX: usize = 128;
 
-/// Headers that are dropped when a broker message is delivered as a request, because they describe a connection or the framing of a body,
-/// and the new request has its own.
+/// Headers that are dropped when a broker message is delivered as a request, because they describe
+/// a connection or the framing of a body, and the new request has its own.
 const NOT_DELIVERED: [&str; 9] = [
     "connection",
     "content-length",
@@ -53,7 +57,8 @@ pub(crate) struct BrokerMessage {
 #[derive(Default)]
 pub(crate) struct SigningKeys(Vec<hmac::Key>);
 
-/// What is needed to convert a broker message into a request, such as the signing keys and the default path.
+/// What is needed to convert a broker message into a request, such as the signing keys and the
+/// default path.
 pub(crate) struct MessageReader<'a> {
     pub(crate) keys: &'a SigningKeys,
     /// The request path with which a broker message is delivered if it names none itself.
@@ -91,8 +96,9 @@ impl SigningKeys {
 }
 
 impl BrokerMessage {
-    /// Converts a stored request into a signed broker message. `group` is the value of the key by which the route orders messages. If a
-    /// broker might refuse that value for its length or its characters, its hash is used instead.
+    /// Converts a stored request into a signed broker message. `group` is the value of the key by
+    /// which the route orders messages. If a broker might refuse that value for its length or its
+    /// characters, its hash is used instead.
     pub(crate) fn of(message: Message, group: Option<&[u8]>, keys: &SigningKeys) -> Self {
         let Message {
             envelope,
@@ -150,8 +156,8 @@ impl BrokerMessage {
         made
     }
 
-    /// Converts the broker message's id to a `MessageId`. shoal's own ids are 32 hexadecimal digits, and a suffix after a hyphen is
-    /// ignored. Ids from other programs are hashed.
+    /// Converts the broker message's id to a `MessageId`. shoal's own ids are 32 hexadecimal
+    /// digits, and a suffix after a hyphen is ignored. Ids from other programs are hashed.
     pub(crate) fn message_id(&self) -> MessageId {
         let own = self
             .id
@@ -169,7 +175,8 @@ impl BrokerMessage {
         }))
     }
 
-    /// Hashes the id, the `http.` properties and the body. Other properties are left out, because brokers add their own.
+    /// Hashes the id, the `http.` properties and the body. Other properties are left out, because
+    /// brokers add their own.
     fn digest(&self) -> digest::Digest {
         let mut context = digest::Context::new(&digest::SHA256);
         context.update(&self.message_id().0.to_le_bytes());
@@ -200,7 +207,8 @@ impl BrokerMessage {
         )
     }
 
-    /// Converts a broker message into a request, leaving out what cannot be parsed. Also returns whether it has an invalid signature.
+    /// Converts a broker message into a request, leaving out what cannot be parsed. Also returns
+    /// whether it has an invalid signature.
     pub(crate) fn read(self, reader: &MessageReader<'_>) -> (Message, bool) {
         let is_signed = self.is_signed_by(reader.keys);
         let property = |name: &str| self.properties.get(name);

@@ -23,8 +23,9 @@ pub struct QueueCommand {
     pub action: QueueAction,
     /// The hexadecimal id of the one message that the command applies to, if it is limited to one.
     pub id: Option<String>,
-    /// The id under which the command runs as a background job. If set, the reply may say `running` instead of waiting for the end.
-    /// Repeating the command with the same id then asks for the result and starts nothing.
+    /// The id under which the command runs as a background job. If set, the reply may say `running`
+    /// instead of waiting for the end. Repeating the command with the same id then asks for the
+    /// result and starts nothing.
     pub job: Option<u64>,
 }
 
@@ -54,8 +55,8 @@ pub enum QueueAction {
     Forget(String),
     /// Asks how many of the queue's messages are on the node's disk.
     Count,
-    /// Asks for the delivery state of a queued request, and whether the node knows the given hash (hexadecimal) of its status id and its
-    /// caller.
+    /// Asks for the delivery state of a queued request, and whether the node knows the given hash
+    /// (hexadecimal) of its status id and its caller.
     State(String),
 }
 
@@ -87,8 +88,8 @@ impl QueueCommand {
         }
     }
 
-    /// Runs an operator's queue command, and returns the reply that cluster members exchange: a [`QueueOrderResult`], except for `Count`
-    /// and `State`, which have fields of their own.
+    /// Runs an operator's queue command, and returns the reply that cluster members exchange: a
+    /// [`QueueOrderResult`], except for `Count` and `State`, which have fields of their own.
     pub(super) async fn carry_out(self, queue: Arc<Queue>) -> Value {
         if matches!(
             self.action,
@@ -111,8 +112,8 @@ impl QueueCommand {
             .unwrap_or_else(|error| json!(QueueOrderResult::failed(error)))
     }
 
-    /// Replays or discards dead letters, or removes waiting messages, in chunks, so that new messages can be stored in between. Those that
-    /// arrive meanwhile stay.
+    /// Replays or discards dead letters, or removes waiting messages, in chunks, so that new
+    /// messages can be stored in between. Those that arrive meanwhile stay.
     async fn take(self, queue: &Arc<Queue>, count: &JobCount) -> io::Result<()> {
         let id = self.message_id();
         let removes = self.action == QueueAction::Remove;

@@ -1,4 +1,5 @@
-//! The files of one queue: its waiting messages, its dead letters, the states of requests, and whether it is paused.
+//! The files of one queue: its waiting messages, its dead letters, the states of requests, and
+//! whether it is paused.
 //! Every call blocks.
 //!
 //! A message that moves between the two logs is synced in one before it is finished in the other.
@@ -24,27 +25,30 @@ use std::{
     sync::Arc,
 };
 
-/// The extension of a queue's lock file, which is locked while a node has the queue open. Queues on disk are found by these files.
+/// The extension of a queue's lock file, which is locked while a node has the queue open. Queues on
+/// disk are found by these files.
 pub(super) const LOCK: &str = "queue";
 
 const OWNER: &str = "owner";
 
 /// The extension of the empty file that marks a queue as paused (`is_paused`).
 const PAUSED: &str = "paused";
-/// The extension of the empty file that marks a queue as possibly having messages in Redis (`has_stream`).
+/// The extension of the empty file that marks a queue as possibly having messages in Redis
+/// (`has_stream`).
 const STREAM: &str = "redis";
 
 const FILE_SIZE_MAX: u64 = 16 << 20;
 
-/// How many of a queue's files are kept although all their messages are finished, so that the message ids in them still detect duplicate
-/// requests.
+/// How many of a queue's files are kept although all their messages are finished, so that the
+/// message ids in them still detect duplicate requests.
 const FILES_KEPT: usize = 2;
 
-/// The number and size of the files for the delivery states of queued requests. Together they hold more states than a node remembers.
+/// The number and size of the files for the delivery states of queued requests. Together they hold
+/// more states than a node remembers.
 const STATE_FILES: (usize, u64) = (16, 512 << 10);
 
-/// The most bytes that compaction copies. A full queue copies its waiting messages into new files if they take at most an eighth of the
-/// queue's size.
+/// The most bytes that compaction copies. A full queue copies its waiting messages into new files
+/// if they take at most an eighth of the queue's size.
 const COPIED_BYTES_MAX: u64 = 64 << 20;
 
 /// The most dead letters that may wait for room on the disk.
@@ -58,12 +62,14 @@ pub struct QueueFiles {
     pub(super) is_paused: bool,
     /// Whether Redis may have messages under the queue's name.
     pub(super) has_stream: bool,
-    /// The name of the configuration document that owns the queue's messages. `None` until a document has claimed the queue.
+    /// The name of the configuration document that owns the queue's messages. `None` until a
+    /// document has claimed the queue.
     pub(super) owner: Option<Arc<str>>,
     pub(super) waiting: MessageLog,
     pub(super) dead: MessageLog,
     states: MessageLog,
-    /// The delivery states of queued requests that were loaded from disk, until the queue has taken them.
+    /// The delivery states of queued requests that were loaded from disk, until the queue has taken
+    /// them.
     pub(super) restored: Vec<StateRecord>,
     moves: Moves,
     recent: RecentIds,
@@ -72,15 +78,19 @@ pub struct QueueFiles {
     books_file: BooksFile,
     /// Whether no earlier run has left message counters or messages of this queue on disk.
     pub(super) is_new: bool,
-    /// Dead letters for which the disk has no room yet, with their failures. They are still among the waiting messages.
+    /// Dead letters for which the disk has no room yet, with their failures. They are still among
+    /// the waiting messages.
     unburied: BTreeMap<Position, String>,
     /// Whether a write has failed since `upkeep` last ran, so that it has to free disk space.
     lacks_room: bool,
-    /// The positions of messages that an operator has removed or moved after they were read for delivery.
+    /// The positions of messages that an operator has removed or moved after they were read for
+    /// delivery.
     pub(crate) withdrawn: Vec<Position>,
-    /// The number of lost messages that have not been reported to the queue yet, and the latest cause.
+    /// The number of lost messages that have not been reported to the queue yet, and the latest
+    /// cause.
     pub(super) untold_loss: Option<(u64, String)>,
-    /// Descriptions of failures that no method has returned as an error, and that have yet to be reported.
+    /// Descriptions of failures that no method has returned as an error, and that have yet to be
+    /// reported.
     pub(super) trouble: Vec<String>,
 }
 
@@ -105,11 +115,13 @@ pub enum QueueRefusal {
     /// A different request has the same message id.
     IdTaken,
     Full,
-    /// The queue's files cannot be opened or written, its broker is down or busy, or too many messages are already waiting to be stored.
+    /// The queue's files cannot be opened or written, its broker is down or busy, or too many
+    /// messages are already waiting to be stored.
     Unavailable,
     /// Storing was not confirmed, but the message may have been stored.
     Unconfirmed,
-    /// The caller asks for the status of a queued request by an id (ticket) that no node knows for this caller.
+    /// The caller asks for the status of a queued request by an id (ticket) that no node knows for
+    /// this caller.
     UnknownTicket,
     /// The node that may know the request's state does not answer.
     StateUnavailable,
@@ -197,7 +209,8 @@ impl QueueFiles {
         self.waiting.bytes + self.dead.bytes
     }
 
-    /// Appends messages to the queue with one disk sync, and returns a result for each. `size` limits the total bytes of the queue's files.
+    /// Appends messages to the queue with one disk sync, and returns a result for each. `size`
+    /// limits the total bytes of the queue's files.
     pub(super) fn store(
         &mut self,
         messages: &[NewMessage],
@@ -276,8 +289,8 @@ impl QueueFiles {
             .collect()
     }
 
-    /// Detects a repeated request: returns the earlier message's id, or `IdTaken` if the requests differ. `None` if the id is not a recent
-    /// one.
+    /// Detects a repeated request: returns the earlier message's id, or `IdTaken` if the requests
+    /// differ. `None` if the id is not a recent one.
     fn find_earlier(&mut self, message: &NewMessage) -> Option<Result<Stored, QueueRefusal>> {
         let Envelope {
             id,
@@ -324,8 +337,8 @@ impl QueueFiles {
         }
     }
 
-    /// Compacts the queue: copies the waiting messages into new files, so that a few retried ones do not keep old files alive. All are
-    /// copied, so that their order stays.
+    /// Compacts the queue: copies the waiting messages into new files, so that a few retried ones
+    /// do not keep old files alive. All are copied, so that their order stays.
     fn copy_forward(&mut self) -> io::Result<()> {
         let mut from = Position::default();
         let end = self.waiting.end();
@@ -422,7 +435,8 @@ impl QueueFiles {
         );
     }
 
-    /// Reads the next waiting messages from position `from` on, and marks them as held for delivery.
+    /// Reads the next waiting messages from position `from` on, and marks them as held for
+    /// delivery.
     pub(crate) fn read(&mut self, from: Position) -> io::Result<Chunk> {
         if from == Position::default() {
             (self.moves, self.unburied, self.withdrawn) = Default::default();
@@ -444,7 +458,8 @@ impl QueueFiles {
         self.waiting.read_one(self.moves.current(at))
     }
 
-    /// Turns a waiting message into a dead letter, even if the queue is full. If the disk is full, that is put off until there is room.
+    /// Turns a waiting message into a dead letter, even if the queue is full. If the disk is full,
+    /// that is put off until there is room.
     pub(crate) fn bury(&mut self, at: Position, letter: Message) -> io::Result<()> {
         if self.still_held(at).is_none() {
             return Ok(());
@@ -531,7 +546,8 @@ impl QueueFiles {
         has_lost
     }
 
-    /// Writes the queue's message counters to disk, and then truncates or deletes the files whose records are no longer counted.
+    /// Writes the queue's message counters to disk, and then truncates or deletes the files whose
+    /// records are no longer counted.
     pub(super) fn settle(&mut self) {
         self.states.losses.clear();
         let is_synced = self.book_losses() || self.waiting.has_spare() || self.dead.has_spare();
@@ -569,7 +585,8 @@ impl QueueFiles {
         }
     }
 
-    /// Makes a configuration document the queue's owner, unless another one has messages in it. Returns whether `document` owns the queue.
+    /// Makes a configuration document the queue's owner, unless another one has messages in it.
+    /// Returns whether `document` owns the queue.
     pub(crate) fn claim(&mut self, document: &str) -> io::Result<bool> {
         let is_own = self.owner.as_deref() == Some(document);
         if !is_own

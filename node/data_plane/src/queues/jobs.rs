@@ -1,4 +1,5 @@
-//! Runs long queue commands as background jobs. Each has its own task, which continues after the operator has stopped waiting.
+//! Runs long queue commands as background jobs. Each has its own task, which continues after the
+//! operator has stopped waiting.
 
 use api::queues::QueueOrderResult;
 use cluster::lock;
@@ -12,11 +13,12 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// How long an operator's queue command waits for its background job before it replies. Less than the time that a cluster member has to
-/// reply.
+/// How long an operator's queue command waits for its background job before it replies. Less than
+/// the time that a cluster member has to reply.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// The number of a queue's background jobs, such as replays of dead letters, whose results are kept.
+/// The number of a queue's background jobs, such as replays of dead letters, whose results are
+/// kept.
 const KEPT_MAX: usize = 16;
 
 #[derive(Default)]
@@ -30,7 +32,8 @@ struct Job {
     error: watch::Receiver<Option<String>>,
 }
 
-/// How many messages a queue's background job, such as a replay of dead letters, has handled so far.
+/// How many messages a queue's background job, such as a replay of dead letters, has handled so
+/// far.
 #[derive(Clone, Default)]
 pub struct JobCount(Arc<AtomicU64>);
 
@@ -49,8 +52,8 @@ impl Jobs {
         lock(&self.0)
     }
 
-    /// Starts `work` as a background job, unless a job already has this id. Without an id it waits for the job's end, and with one only
-    /// briefly.
+    /// Starts `work` as a background job, unless a job already has this id. Without an id it waits
+    /// for the job's end, and with one only briefly.
     pub async fn run<F>(
         &self,
         id: Option<u64>,

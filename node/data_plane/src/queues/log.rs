@@ -1,8 +1,9 @@
-//! A log of queued messages in numbered files. Only the last file is appended to, and a file is deleted once all its messages are finished.
-//! Every call blocks.
+//! A log of queued messages in numbered files. Only the last file is appended to, and a file is
+//! deleted once all its messages are finished. Every call blocks.
 //!
-//! Files from an earlier run are never appended to, so a partly written record at the end of one is left in place. If a file turns out to
-//! be damaged, truncated or deleted, its messages are recounted, and the missing ones count as lost.
+//! Files from an earlier run are never appended to, so a partly written record at the end of one is
+//! left in place. If a file turns out to be damaged, truncated or deleted, its messages are
+//! recounted, and the missing ones count as lost.
 
 use super::{
     books::RecordCounts,
@@ -76,11 +77,12 @@ pub(super) struct MessageLog {
     pub(super) bytes: u64,
     /// Whether `append` waits until the messages are synced to disk.
     pub(super) is_synced: bool,
-    /// The positions of the messages that the delivery task has read and not finished. It may have them in memory, so they do not count as
-    /// lost if their file is.
+    /// The positions of the messages that the delivery task has read and not finished. It may have
+    /// them in memory, so they do not count as lost if their file is.
     pub(super) held: BTreeSet<Position>,
     pub(super) losses: Vec<Loss>,
-    /// The log files that have yet to be truncated or deleted: each file's number, and the bytes that this frees.
+    /// The log files that have yet to be truncated or deleted: each file's number, and the bytes
+    /// that this frees.
     spare: Vec<(u64, u64)>,
 }
 
@@ -92,12 +94,14 @@ struct LogFile {
     counts: RecordCounts,
     /// The damaged byte ranges in order, as of the last count of the file.
     damage: Vec<Range<u64>>,
-    /// The number of waiting messages in the file when finished records were last trimmed from its end.
+    /// The number of waiting messages in the file when finished records were last trimmed from its
+    /// end.
     trimmed_with: u64,
 }
 
 impl MessageLog {
-    /// Opens a log, and calls `seen` with each message, finished or not, and its file number. Also returns descriptions of any damage.
+    /// Opens a log, and calls `seen` with each message, finished or not, and its file number. Also
+    /// returns descriptions of any damage.
     pub(super) fn open(
         world: Arc<dyn World>,
         stem: PathBuf,
@@ -146,7 +150,8 @@ impl MessageLog {
         Ok((log, damage))
     }
 
-    /// Adds a queue file from an earlier run to the log, and calls `seen` for its messages. Returns a description of its damage, if any.
+    /// Adds a queue file from an earlier run to the log, and calls `seen` for its messages. Returns
+    /// a description of its damage, if any.
     fn adopt(
         &mut self,
         number: u64,
@@ -165,7 +170,8 @@ impl MessageLog {
             return Ok(skipped(length % FILE_HEAD as u64));
         }
         file.read_at(0, &mut start)?;
-        // A killed process may have left messages that are not synced, and a caller that sends one again is told that it is stored.
+        // A killed process may have left messages that are not synced, and a caller that sends one
+        // again is told that it is stored.
         file.sync()?;
         for marker in segment::markers_of(&start).map_err(io::Error::other)? {
             self.files.insert(
@@ -195,7 +201,8 @@ impl MessageLog {
         ))
     }
 
-    /// Counts the message records in the first `length` bytes of a queue file, and calls `seen` for them.
+    /// Counts the message records in the first `length` bytes of a queue file, and calls `seen` for
+    /// them.
     fn count(
         &mut self,
         number: u64,
@@ -248,8 +255,9 @@ impl MessageLog {
         Ok(file)
     }
 
-    /// Replaces the metadata of one queue file, and updates the totals over all files of the log. `before` and `length` are the file's
-    /// previous record counts and length, which are subtracted from the totals.
+    /// Replaces the metadata of one queue file, and updates the totals over all files of the log.
+    /// `before` and `length` are the file's previous record counts and length, which are subtracted
+    /// from the totals.
     fn set_file(&mut self, number: u64, file: LogFile, (before, length): (RecordCounts, u64)) {
         self.counts.records = self.counts.records - before.records + file.counts.records;
         self.counts.waiting = self.counts.waiting - before.waiting + file.counts.waiting;
@@ -257,7 +265,8 @@ impl MessageLog {
         self.files.insert(number, file);
     }
 
-    /// Recounts the messages of a log file that was deleted, truncated or damaged. Nothing more is appended to that file.
+    /// Recounts the messages of a log file that was deleted, truncated or damaged. Nothing more is
+    /// appended to that file.
     fn recount(&mut self, number: u64) -> io::Result<()> {
         self.open.retain(|(open, ..)| *open != number);
         self.growing.take_if(|growing| *growing == number);
@@ -284,7 +293,8 @@ impl MessageLog {
         Ok(())
     }
 
-    /// Whether the queue's log file with this number is still on disk, and was neither replaced nor truncated.
+    /// Whether the queue's log file with this number is still on disk, and was neither replaced nor
+    /// truncated.
     fn is_in_place(&self, number: u64) -> io::Result<bool> {
         let is_same = |identity| {
             self.open
@@ -300,7 +310,8 @@ impl MessageLog {
         }
     }
 
-    /// Checks that the next `CHECKED_MAX` log files are still on disk in full, and recounts those that are not.
+    /// Checks that the next `CHECKED_MAX` log files are still on disk in full, and recounts those
+    /// that are not.
     pub(super) fn check(&mut self) -> io::Result<()> {
         let numbers: Vec<u64> = self
             .files
@@ -318,8 +329,8 @@ impl MessageLog {
         })
     }
 
-    /// After the delivery task has restarted, stops treating the messages that it had read as held in memory, and recounts those of their
-    /// files that are damaged.
+    /// After the delivery task has restarted, stops treating the messages that it had read as held
+    /// in memory, and recounts those of their files that are damaged.
     pub(super) fn release_held(&mut self) -> io::Result<()> {
         let numbers: BTreeSet<u64> = std::mem::take(&mut self.held)
             .into_iter()
@@ -364,8 +375,8 @@ impl MessageLog {
         Ok(&*self.open[0].2)
     }
 
-    /// Appends messages to the log. Returns once the messages are on stable storage. A file that has `file_size` bytes gets no more. The
-    /// position is that of the first message.
+    /// Appends messages to the log. Returns once the messages are on stable storage. A file that
+    /// has `file_size` bytes gets no more. The position is that of the first message.
     pub(super) fn append(
         &mut self,
         messages: &[&[u8]],
@@ -412,7 +423,8 @@ impl MessageLog {
                 Err(is_gone())
             }
         }) {
-            // After a failed sync, the system may report a later one as done without having written.
+            // After a failed sync, the system may report a later one as done without having
+            // written.
             self.growing = None;
             return Err(AppendError::Unconfirmed(error));
         }
@@ -566,7 +578,8 @@ impl MessageLog {
         Ok(chunk)
     }
 
-    /// Marks a message as finished, even if the write fails. The mark is not synced: after a power cut the message may wait again.
+    /// Marks a message as finished, even if the write fails. The mark is not synced: after a power
+    /// cut the message may wait again.
     pub(super) fn finish(&mut self, at: Position) -> io::Result<()> {
         self.held.remove(&at);
         let Some(file) = self
@@ -637,7 +650,8 @@ impl MessageLog {
         }
     }
 
-    /// Marks the finished messages at the end of one log file for truncation. Unlike compaction by copying, that needs no free disk space.
+    /// Marks the finished messages at the end of one log file for truncation. Unlike compaction by
+    /// copying, that needs no free disk space.
     pub(super) fn give_up_an_end(&mut self) -> io::Result<()> {
         let may_have_one = |file: &LogFile| {
             ![file.counts.records, file.trimmed_with, 0].contains(&file.counts.waiting)
@@ -684,7 +698,8 @@ impl MessageLog {
         !self.spare.is_empty()
     }
 
-    /// Frees disk space by truncating or deleting the queue files whose message records are no longer counted.
+    /// Frees disk space by truncating or deleting the queue files whose message records are no
+    /// longer counted.
     pub(super) fn free_spare(&mut self) -> io::Result<()> {
         while let Some(&(number, bytes)) = self.spare.last() {
             let freed = match self.files.get(&number).map(|file| file.length) {

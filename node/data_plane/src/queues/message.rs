@@ -1,7 +1,8 @@
 //! A queued request, and its encoding in a queue file.
 //!
-//! Numbers are little-endian. The [`Envelope`] is followed by strings, each prefixed with its length in four bytes: the failure, the
-//! method, the target, the raw query, and a name and a value for each header. An empty name ends the headers. The rest is the body.
+//! Numbers are little-endian. The [`Envelope`] is followed by strings, each prefixed with its
+//! length in four bytes: the failure, the method, the target, the raw query, and a name and a value
+//! for each header. An empty name ends the headers. The rest is the body.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use config::unix_time;
@@ -15,13 +16,15 @@ use std::{
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct MessageId(pub(crate) u128);
 
-/// The metadata of a queued message: its id, the time at which it was stored, and hashes for ordering, balancing and deduplication.
+/// The metadata of a queued message: its id, the time at which it was stored, and hashes for
+/// ordering, balancing and deduplication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Envelope {
     pub(crate) id: MessageId,
     /// When the message was stored, to the millisecond.
     pub(crate) stored: SystemTime,
-    /// A hash of the message's `group` key. Messages of one group are delivered one after the other.
+    /// A hash of the message's `group` key. Messages of one group are delivered one after the
+    /// other.
     pub(crate) group: Option<NonZeroU64>,
     /// The hash by which a hashing balancer chooses the endpoint.
     pub(crate) affinity: Option<NonZeroU64>,
@@ -29,8 +32,8 @@ pub(crate) struct Envelope {
     pub(crate) fingerprint: Option<NonZeroU32>,
 }
 
-/// The message id and the fingerprint that shoal 0.2.0 gave the same queued request. That version's deduplication keys may still be on the
-/// disk or in Redis.
+/// The message id and the fingerprint that shoal 0.2.0 gave the same queued request. That version's
+/// deduplication keys may still be on the disk or in Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FormerKey {
     pub(crate) id: MessageId,
@@ -56,7 +59,8 @@ impl fmt::Display for MessageId {
 }
 
 impl Envelope {
-    /// Parses a queued message's metadata (its envelope) from the start of the encoded message, and advances `bytes` past it.
+    /// Parses a queued message's metadata (its envelope) from the start of the encoded message, and
+    /// advances `bytes` past it.
     pub(super) fn read(bytes: &mut &[u8]) -> Option<Self> {
         Some(Self {
             id: MessageId(bytes.try_get_u128_le().ok()?),

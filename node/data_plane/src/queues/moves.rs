@@ -1,4 +1,5 @@
-//! Tracks where compaction has moved queued messages, so that the delivery task can keep referring to them by their original positions.
+//! Tracks where compaction has moved queued messages, so that the delivery task can keep referring
+//! to them by their original positions.
 
 use super::Position;
 use std::collections::BTreeMap;
@@ -27,17 +28,20 @@ impl Moves {
         self.copies.get(&read_at).copied().unwrap_or(read_at)
     }
 
-    /// Whether the record at `at` is a copy, made by compaction, of a message that was already read for delivery.
+    /// Whether the record at `at` is a copy, made by compaction, of a message that was already read
+    /// for delivery.
     pub(super) fn is_copy(&self, at: Position) -> bool {
         self.originals.contains_key(&at)
     }
 
-    /// Returns the position at which the message now at `at` was read for delivery, before compaction moved it.
+    /// Returns the position at which the message now at `at` was read for delivery, before
+    /// compaction moved it.
     pub(super) fn known_as(&self, at: Position) -> Position {
         self.originals.get(&at).copied().unwrap_or(at)
     }
 
-    /// Forgets that compaction has moved a queued message which is now finished, and returns its current position.
+    /// Forgets that compaction has moved a queued message which is now finished, and returns its
+    /// current position.
     pub(super) fn finish(&mut self, read_at: Position) -> Position {
         self.copies
             .remove(&read_at)

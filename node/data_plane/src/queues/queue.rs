@@ -1,5 +1,5 @@
-//! A queue, shared by requests, the delivery task and operator commands. Only one of them accesses its files at a time, and does so outside
-//! the worker threads.
+//! A queue, shared by requests, the delivery task and operator commands. Only one of them accesses
+//! its files at a time, and does so outside the worker threads.
 
 use super::{
     broker_link::{BrokerLink, Outgoing},
@@ -32,13 +32,15 @@ use tokio::{
     time::timeout,
 };
 
-/// The most bytes of messages that may wait to be written to disk. Beyond that, new messages are refused.
+/// The most bytes of messages that may wait to be written to disk. Beyond that, new messages are
+/// refused.
 const PENDING_BYTES_MAX: usize = 32 << 20;
 
 /// A queue logs at most one error in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The interval between checks of the queue's files, and the minimum time between two reports of lost messages.
+/// The interval between checks of the queue's files, and the minimum time between two reports of
+/// lost messages.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 const ERROR_LENGTH_MAX: usize = 500;
@@ -89,7 +91,8 @@ pub struct QueueStatus {
     needs_upkeep: bool,
     /// Whether Redis may have messages under the queue's name.
     pub(crate) has_stream: bool,
-    /// The numbers of waiting messages and dead letters left in Redis, while the queue has another type or is not configured.
+    /// The numbers of waiting messages and dead letters left in Redis, while the queue has another
+    /// type or is not configured.
     pub left_in_redis: Option<(u64, u64)>,
     pub is_paused: bool,
     /// The name of the configuration document that owns the messages in the queue's files.
@@ -97,8 +100,8 @@ pub struct QueueStatus {
     /// The position after the last message in the queue.
     pub(crate) end: Position,
     pub delivery: DeliveryStatus,
-    /// Set while the queue is stored in a broker. This struct's own counts then describe messages left over from a disk queue of the same
-    /// name.
+    /// Set while the queue is stored in a broker. This struct's own counts then describe messages
+    /// left over from a disk queue of the same name.
     pub broker: Option<BrokerStatus>,
     /// Set when the node shuts down. No further deliveries of queued messages begin then.
     pub is_stopped: bool,
@@ -115,7 +118,8 @@ pub struct DeliveryStatus {
     pub is_recording: bool,
     /// Whether delivery is on hold because the service accepts no messages.
     pub is_held: bool,
-    /// Until when no queued message can be delivered, because all wait for a retry or delivery to the service is on hold.
+    /// Until when no queued message can be delivered, because all wait for a retry or delivery to
+    /// the service is on hold.
     pub idle_until: Option<Instant>,
     pub oldest: Option<SystemTime>,
 }
@@ -131,7 +135,8 @@ pub struct BrokerStatus {
 }
 
 impl QueueStatus {
-    /// Whether the node is shutting down and no delivery is in flight or unrecorded, so that the queue's counts will not change.
+    /// Whether the node is shutting down and no delivery is in flight or unrecorded, so that the
+    /// queue's counts will not change.
     pub fn is_final(&self) -> bool {
         self.is_stopped && self.delivery.in_flight == 0 && !self.delivery.is_recording
     }
@@ -140,7 +145,8 @@ impl QueueStatus {
         !self.is_paused && !self.is_stopped
     }
 
-    /// Returns the name of the configuration document that defines the queue, if it does not own the queue's files yet.
+    /// Returns the name of the configuration document that defines the queue, if it does not own
+    /// the queue's files yet.
     pub fn claimant<'c>(&self, config: &'c QueueConfig) -> Option<&'c str> {
         config
             .place
@@ -174,7 +180,8 @@ impl Queue {
         }
     }
 
-    /// Whether the queue has a directory. A queue in a broker needs none, but uses it for its pause and the states of requests.
+    /// Whether the queue has a directory. A queue in a broker needs none, but uses it for its pause
+    /// and the states of requests.
     pub fn has_files(&self) -> bool {
         self.directory.is_some()
     }
@@ -189,7 +196,8 @@ impl Queue {
         lock(&self.states)
     }
 
-    /// Sets the delivery state of a queued request, which its caller can poll. The state is saved to disk ahead of the queue's next write.
+    /// Sets the delivery state of a queued request, which its caller can poll. The state is saved
+    /// to disk ahead of the queue's next write.
     pub(crate) fn set_state(&self, key: u128, state: RequestState) {
         self.states().set(key, state, self.has_files());
         self.has_pending.notify_one();
@@ -225,8 +233,8 @@ impl Queue {
         lock(&self.pending)
     }
 
-    /// Makes the configuration document that defines the queue the owner of its files. Returns `false` if they hold messages of another
-    /// document.
+    /// Makes the configuration document that defines the queue the owner of its files. Returns
+    /// `false` if they hold messages of another document.
     pub(crate) async fn claim(self: &Arc<Self>, config: &QueueConfig) -> io::Result<bool> {
         let Some(document) = self.status().claimant(config).map(String::from) else {
             return Ok(true);
@@ -234,7 +242,8 @@ impl Queue {
         self.with_files(move |files| files.claim(&document)).await
     }
 
-    /// Stores a message, and returns once it is on stable storage. `size` is the queue's size limit.
+    /// Stores a message, and returns once it is on stable storage. `size` is the queue's size
+    /// limit.
     pub(crate) async fn store(
         &self,
         message: Message,
@@ -266,7 +275,8 @@ impl Queue {
         replied.await.unwrap_or(Err(QueueRefusal::Unconfirmed))
     }
 
-    /// Runs the queue's write loop: messages that arrive during one disk sync are written together with the next. Also maintains the files.
+    /// Runs the queue's write loop: messages that arrive during one disk sync are written together
+    /// with the next. Also maintains the files.
     pub(crate) async fn write_pending(self: &Arc<Self>) {
         let mut upkeep_at = self.world.now();
         loop {

@@ -1,4 +1,5 @@
-//! The message ids that callers have chosen lately, so that a request that is sent again is not queued again.
+//! The message ids that callers have chosen lately, so that a request that is sent again is not
+//! queued again.
 
 use super::message::{Envelope, MessageId};
 use std::{
@@ -35,7 +36,8 @@ impl RecentIds {
         }
     }
 
-    /// Returns the fingerprint (request checksum) of a recently queued message with this id, if there is one.
+    /// Returns the fingerprint (request checksum) of a recently queued message with this id, if
+    /// there is one.
     pub(super) fn find(&mut self, id: MessageId, wall: SystemTime) -> Option<NonZeroU32> {
         while self
             .order
@@ -49,7 +51,8 @@ impl RecentIds {
             .map(|(fingerprint, _)| *fingerprint)
     }
 
-    /// Forgets the message ids in one queue file, because a request whose message may be lost has to be stored again.
+    /// Forgets the message ids in one queue file, because a request whose message may be lost has
+    /// to be stored again.
     pub(super) fn forget_file(&mut self, number: u64) {
         self.fingerprints.retain(|_, (_, file)| *file != number);
         self.order

@@ -1,18 +1,21 @@
 //! The delivery states of recent queued requests, for the status pages that their callers can poll.
 //!
-//! The node that stores a request keeps a hash of its status id (ticket) and its caller. The node that delivers it keeps the outcome under
-//! its message id.
+//! The node that stores a request keeps a hash of its status id (ticket) and its caller. The node
+//! that delivers it keeps the outcome under its message id.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
 
-/// The most request states that a node remembers. A request takes two entries if one node stores and delivers it.
+/// The most request states that a node remembers. A request takes two entries if one node stores
+/// and delivers it.
 const ENTRIES_MAX: usize = 200_000;
 
-/// A queued request's delivery state on disk: its lookup key in 16 bytes, the kind of state in one, and the HTTP status in two.
+/// A queued request's delivery state on disk: its lookup key in 16 bytes, the kind of state in one,
+/// and the HTTP status in two.
 pub(super) type StateRecord = [u8; 19];
 
-/// The delivery state of a queued request. Variants are in order of precedence: a later one supersedes an earlier one.
+/// The delivery state of a queued request. Variants are in order of precedence: a later one
+/// supersedes an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "state", content = "status")]
 pub(crate) enum RequestState {

@@ -1,8 +1,9 @@
-//! Decides which queued message is delivered next, and when. The oldest goes first, messages of one group are delivered one at a time,
-//! failed deliveries are retried later, and delivery pauses while the service is down.
+//! Decides which queued message is delivered next, and when. The oldest goes first, messages of one
+//! group are delivered one at a time, failed deliveries are retried later, and delivery pauses
+//! while the service is down.
 //!
-//! It knows only the first messages of a queue, so its memory does not depend on the backlog. `request/send/delivery/deliverer.rs` carries out
-//! the deliveries.
+//! It knows only the first messages of a queue, so its memory does not depend on the backlog.
+//! `request/send/delivery/deliverer.rs` carries out the deliveries.
 
 #[cfg(test)]
 mod tests;
@@ -20,29 +21,33 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// The most queued messages that are tracked in memory, such as those that wait for a retry or for their group. No more are read beyond it.
+/// The most queued messages that are tracked in memory, such as those that wait for a retry or for
+/// their group. No more are read beyond it.
 const KNOWN_MAX: usize = 10_000;
 
-/// More messages are read from the queue's files when fewer than this number are ready for delivery.
+/// More messages are read from the queue's files when fewer than this number are ready for
+/// delivery.
 const READY_MIN: usize = 256;
 
-/// The most bytes of messages that are kept in memory. Other messages are read again when their turn comes.
+/// The most bytes of messages that are kept in memory. Other messages are read again when their
+/// turn comes.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
-/// The most messages from a broker that a node holds in addition to the `at_once` that it may deliver concurrently. The next two constants
-/// limit their total bytes, and how many are requested at once.
+/// The most messages from a broker that a node holds in addition to the `at_once` that it may
+/// deliver concurrently. The next two constants limit their total bytes, and how many are requested
+/// at once.
 const HELD_MAX: usize = 1_000;
 const HELD_BYTES_MAX: usize = 32 << 20;
 const ASKED_MAX: usize = 100;
 
-/// While a service is down, a node takes up to this many messages from the broker beyond its delivery concurrency (`at_once`), to test
-/// whether the service refuses them too.
+/// While a service is down, a node takes up to this many messages from the broker beyond its
+/// delivery concurrency (`at_once`), to test whether the service refuses them too.
 const TRIALS_MAX: usize = 10;
 
 const RETRY_MAX: Duration = Duration::from_secs(3_600);
 
-/// The shortest time between trial deliveries while a service is down. The backoff grows to `HOLD_MAX`, and a `Retry-After` is followed up
-/// to `RETRY_AFTER_MAX`.
+/// The shortest time between trial deliveries while a service is down. The backoff grows to
+/// `HOLD_MAX`, and a `Retry-After` is followed up to `RETRY_AFTER_MAX`.
 const HOLD_MIN: Duration = Duration::from_millis(250);
 const HOLD_MAX: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(600);
@@ -52,10 +57,11 @@ pub(crate) struct Entry {
     pub(crate) at: Position,
     pub(crate) envelope: Envelope,
     pub(crate) failed_attempts: u8,
-    /// How many deliveries of this message in a row were postponed because the service accepted no messages.
+    /// How many deliveries of this message in a row were postponed because the service accepted no
+    /// messages.
     postponed: u32,
-    /// How many deliveries the queue had finished when this message was last postponed. It shows whether the service has accepted other
-    /// messages since.
+    /// How many deliveries the queue had finished when this message was last postponed. It shows
+    /// whether the service has accepted other messages since.
     finished_before: u64,
     /// The length of the message, in bytes.
     pub(crate) length: usize,
@@ -69,14 +75,15 @@ pub(crate) struct Entry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
     Finished,
-    /// The message needs no further handling, because it is already a dead letter, or back in its broker.
+    /// The message needs no further handling, because it is already a dead letter, or back in its
+    /// broker.
     Gone,
     /// The queued message can no longer be read from its file.
     Lost,
     /// The delivery has failed and used up an attempt.
     Failed,
-    /// The service accepts no messages at present, so the delivery is retried later without using up an attempt. Holds the response's
-    /// `Retry-After`.
+    /// The service accepts no messages at present, so the delivery is retried later without using
+    /// up an attempt. Holds the response's `Retry-After`.
     Postponed(Option<Duration>),
 }
 
@@ -84,29 +91,34 @@ pub(crate) enum Outcome {
 pub(crate) struct Schedule {
     ready: BTreeMap<Position, Entry>,
     delayed: BTreeMap<(Instant, Position), Entry>,
-    /// For each message group with a message ready, delayed or being delivered, the later messages that wait behind it.
+    /// For each message group with a message ready, delayed or being delivered, the later messages
+    /// that wait behind it.
     groups: HashMap<NonZeroU64, VecDeque<Entry>>,
     /// The time at which each scheduled message was stored, by its position in the queue.
     stored: BTreeMap<Position, SystemTime>,
     kept_bytes: usize,
-    /// The length in bytes of the largest message recently received from the broker. It decays with each smaller message.
+    /// The length in bytes of the largest message recently received from the broker. It decays with
+    /// each smaller message.
     largest: usize,
     taken: usize,
-    /// The messages that an operator has removed or moved while they were being delivered. They must not be retried.
+    /// The messages that an operator has removed or moved while they were being delivered. They
+    /// must not be retried.
     withdrawn: BTreeSet<Position>,
     finished: u64,
     hold: Option<Hold>,
 }
 
-/// A pause of deliveries during an outage. Nothing is delivered before `until`, and after it one message at a time.
+/// A pause of deliveries during an outage. Nothing is delivered before `until`, and after it one
+/// message at a time.
 #[derive(Clone, Copy)]
 struct Hold {
     until: Instant,
     trials: u32,
-    /// The position of the only message that the service has turned away during this pause. `None` once it has turned away another one,
-    /// too.
+    /// The position of the only message that the service has turned away during this pause. `None`
+    /// once it has turned away another one, too.
     only: Option<Position>,
-    /// The latest time until which any postponed delivery has to wait, by the service's `Retry-After` or else by the backoff.
+    /// The latest time until which any postponed delivery has to wait, by the service's
+    /// `Retry-After` or else by the backoff.
     asked_until: Instant,
 }
 
@@ -144,8 +156,8 @@ impl Schedule {
         });
     }
 
-    /// Returns how many more messages to request from the broker, which withholds them from other nodes while this one has them. `at_once`
-    /// is the limit on concurrent deliveries.
+    /// Returns how many more messages to request from the broker, which withholds them from other
+    /// nodes while this one has them. `at_once` is the limit on concurrent deliveries.
     pub(crate) fn wanted_of_broker(&self, at_once: usize) -> usize {
         let (ready_max, held_max) = if self.is_held() {
             (1, at_once + TRIALS_MAX)
@@ -175,7 +187,8 @@ impl Schedule {
         });
     }
 
-    /// Drops from the delivery schedule the messages that an operator has removed or moved to another queue.
+    /// Drops from the delivery schedule the messages that an operator has removed or moved to
+    /// another queue.
     pub(crate) fn withdraw(&mut self, positions: Vec<Position>) {
         self.withdrawn.extend(
             positions
@@ -245,7 +258,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the message that is next for delivery, which [`Schedule::take`] would return now, without taking it.
+    /// Returns the message that is next for delivery, which [`Schedule::take`] would return now,
+    /// without taking it.
     pub(crate) fn peek(&mut self, now: Instant) -> Option<&Entry> {
         while let Some(due) = self.delayed.first_entry().filter(|due| due.key().0 <= now) {
             let entry = due.remove();
@@ -267,8 +281,8 @@ impl Schedule {
         Some(entry)
     }
 
-    /// Applies the outcome of a delivery attempt, and returns the change to record in the queue's files. The retry delay starts at
-    /// `first_retry` and doubles with each failed attempt.
+    /// Applies the outcome of a delivery attempt, and returns the change to record in the queue's
+    /// files. The retry delay starts at `first_retry` and doubles with each failed attempt.
     pub(crate) fn settle(
         &mut self,
         mut entry: Entry,
@@ -323,7 +337,8 @@ impl Schedule {
                     && entry.postponed > 0
                     && entry.finished_before < self.finished;
                 let asked_until = before.map_or(now, |hold| hold.asked_until).max(now + wait);
-                // One answer may be about its message alone, so all wait for `Retry-After` only when a second one is postponed.
+                // One answer may be about its message alone, so all wait for `Retry-After` only
+                // when a second one is postponed.
                 let until = if only.is_some() && retry_after.is_some() {
                     now + HOLD_MIN
                 } else {
@@ -336,7 +351,8 @@ impl Schedule {
                     asked_until,
                 });
                 (entry.postponed, entry.finished_before) = (entry.postponed + 1, self.finished);
-                // Later than the others, so that a message that alone is refused does not hold up the queue.
+                // Later than the others, so that a message that alone is refused does not hold up
+                // the queue.
                 (
                     asked_until + backoff(entry.postponed, chance, HOLD_MIN, HOLD_MAX),
                     None,
@@ -355,8 +371,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the future time at which a retry delay or a pause ends and a message can be delivered. `None` if no message waits only for
-    /// that.
+    /// Returns the future time at which a retry delay or a pause ends and a message can be
+    /// delivered. `None` if no message waits only for that.
     pub(crate) fn next_time(&self, now: Instant) -> Option<Instant> {
         let first = if self.ready.is_empty() {
             self.delayed.keys().next()?.0

@@ -1,8 +1,10 @@
 //! The format of a queue's files, version 1.
 //!
-//! A file begins with `shoalq`, the version (2 bytes), a random marker (8) and a CRC-32 of these. Each record has the marker, the length
-//! of its message (4), a CRC-32 of the message, its state (1), its failed attempts (1), and the message. State and attempts are written in
-//! place. After a damaged record, the next one is found by the marker, which no caller knows and so no body contains.
+//! A file begins with `shoalq`, the version (2 bytes), a random marker (8) and a CRC-32 of these.
+//! Each record has the marker, the length of its message (4), a CRC-32 of the message, its state
+//! (1), its failed attempts (1), and the message. State and attempts are written in place. After a
+//! damaged record, the next one is found by the marker, which no caller knows and so no body
+//! contains.
 
 use bytes::BufMut as _;
 use std::ops::Range;
@@ -15,7 +17,8 @@ pub(super) const RECORD_HEAD: usize = 18;
 pub(super) const STATE_AT: u64 = 16;
 pub(super) const ATTEMPTS_AT: u64 = 17;
 
-/// The state byte of a finished record. Any other value counts as waiting, so that damage does not finish a message.
+/// The state byte of a finished record. Any other value counts as waiting, so that damage does not
+/// finish a message.
 pub(super) const FINISHED: u8 = 0xd7;
 
 pub(super) type Marker = [u8; 8];
@@ -40,8 +43,9 @@ pub(super) fn file_head(marker: Marker) -> Vec<u8> {
     head
 }
 
-/// Returns the candidates for a queue file's marker, the random bytes that begin each of its records. If the file header is damaged, either
-/// its marker or that of the first record may be right; a later match might be part of a message body. `Err` says that the file has a newer
+/// Returns the candidates for a queue file's marker, the random bytes that begin each of its
+/// records. If the file header is damaged, either its marker or that of the first record may be
+/// right; a later match might be part of a message body. `Err` says that the file has a newer
 /// format.
 pub(super) fn markers_of(
     start: &[u8; FILE_HEAD + size_of::<Marker>()],
@@ -71,7 +75,8 @@ pub(super) fn write_record(marker: Marker, message: &[u8], out: &mut Vec<u8>) {
     out.put_slice(message);
 }
 
-/// Parses the record or the damage at the start of `bytes`. `left` is the number of bytes from there to the end of the file.
+/// Parses the record or the damage at the start of `bytes`. `left` is the number of bytes from
+/// there to the end of the file.
 pub(super) fn find(marker: Marker, bytes: &[u8], left: u64) -> Found {
     let Some(head) = bytes.first_chunk::<RECORD_HEAD>() else {
         return if left < RECORD_HEAD as u64 {

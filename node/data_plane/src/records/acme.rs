@@ -1,9 +1,10 @@
-//! The replicated ACME records: one account for each CA and, for each host name at a CA, the certificate, the latest order attempt and that
-//! attempt's challenge.
+//! The replicated ACME records: one account for each CA and, for each host name at a CA, the
+//! certificate, the latest order attempt and that attempt's challenge.
 //!
-//! Each of these is a separate field group, the unit in which records are merged. The private key and the certificate chain are in the same
-//! group, so that a merge cannot mix the results of two orders. The records never expire, because shoal releases that do not know this
-//! record kind keep replicating them.
+//! Each of these is a separate field group, the unit in which records are merged. The private key
+//! and the certificate chain are in the same group, so that a merge cannot mix the results of two
+//! orders. The records never expire, because shoal releases that do not know this record kind keep
+//! replicating them.
 
 use super::ReplicatedRecords;
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
@@ -14,10 +15,12 @@ use cluster::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
-/// A part of a replicated ACME record, such as an account or a certificate. It is stored as JSON in one numbered group of the record.
+/// A part of a replicated ACME record, such as an account or a certificate. It is stored as JSON in
+/// one numbered group of the record.
 pub(crate) trait AcmeGroup: Serialize + DeserializeOwned {
-    /// The number of the field group that holds this type in a replicated record. Client and API key records do not use the number, so that
-    /// no shoal release reports an edit conflict in this group as theirs.
+    /// The number of the field group that holds this type in a replicated record. Client and API
+    /// key records do not use the number, so that no shoal release reports an edit conflict in this
+    /// group as theirs.
     const NUMBER: u32;
 
     fn of(record: &Record) -> Option<Self> {
@@ -34,7 +37,8 @@ pub(crate) trait AcmeGroup: Serialize + DeserializeOwned {
     }
 }
 
-/// An encrypted private key that only nodes of the cluster can read. Listings of replicated records leave out the ciphertext, `sealed`.
+/// An encrypted private key that only nodes of the cluster can read. Listings of replicated records
+/// leave out the ciphertext, `sealed`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SealedKey {
     pub(super) pepper: String,
@@ -46,8 +50,8 @@ pub(crate) struct StoredAccount {
     pub(crate) url: String,
     /// The account's contacts, as last sent to the CA.
     pub(crate) contact: Vec<String>,
-    /// The id in the `external_account` setting (ACME external account binding), or empty if there is none. `None` if shoal 0.2.0 stored
-    /// the account.
+    /// The id in the `external_account` setting (ACME external account binding), or empty if there
+    /// is none. `None` if shoal 0.2.0 stored the account.
     #[serde(default)]
     pub(crate) external: Option<String>,
     /// When this account replaced one that the CA had closed, in seconds since 1970.
@@ -69,8 +73,8 @@ pub(crate) struct StoredCertificate {
     pub(crate) key: SealedKey,
 }
 
-/// The latest attempt to order an ACME certificate. It is stored before the CA is contacted, so that it still counts after a crash. Times
-/// are seconds since 1970.
+/// The latest attempt to order an ACME certificate. It is stored before the CA is contacted, so
+/// that it still counts after a crash. Times are seconds since 1970.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct OrderAttempt {
@@ -86,11 +90,13 @@ pub(crate) struct OrderAttempt {
     pub(crate) error: Option<String>,
     /// Whether an operator has requested a new ACME certificate although no renewal is due.
     pub(crate) is_requested: bool,
-    /// Hashes of the last settings of `[acme]` with which attempts to get the certificate have failed.
+    /// Hashes of the last settings of `[acme]` with which attempts to get the certificate have
+    /// failed.
     pub(crate) failed_with: Vec<u64>,
 }
 
-/// An ACME order that the CA has accepted and not finished. Later attempts continue it, on any node. Its `url` is empty once it has ended.
+/// An ACME order that the CA has accepted and not finished. Later attempts continue it, on any
+/// node. Its `url` is empty once it has ended.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct OpenOrder {
     pub(crate) url: String,
@@ -108,8 +114,8 @@ pub(crate) struct PendingChallenge {
     pub(crate) answer: String,
 }
 
-/// Until when the ACME CA accepts no orders for a name. It is stored apart from `OrderAttempt`, so that a node that has not heard of the
-/// pause cannot overwrite it.
+/// Until when the ACME CA accepts no orders for a name. It is stored apart from `OrderAttempt`, so
+/// that a node that has not heard of the pause cannot overwrite it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AuthorityPause {
     pub(crate) paused_until: u64,
@@ -148,7 +154,8 @@ pub(crate) fn name_id(directory: &str, name: &str) -> RecordId {
 }
 
 impl ReplicatedRecords {
-    /// Returns one part of a replicated ACME record, such as the account or the certificate. Does not wait for other work on records.
+    /// Returns one part of a replicated ACME record, such as the account or the certificate. Does
+    /// not wait for other work on records.
     pub(crate) fn acme_group<G: AcmeGroup>(&self, id: RecordId) -> Option<G> {
         G::of(lock(&self.acme).get(&id)?)
     }

@@ -1,8 +1,11 @@
-//! The audit log: which operator has changed what. All nodes hold it, and changed or missing entries can be detected.
+//! The audit log: which operator has changed what. All nodes hold it, and changed or missing
+//! entries can be detected.
 //!
-//! Each node numbers its entries, and each entry has the hash of the one before it, so any node can see that an entry was changed or is
-//! missing. Ids also contain the start time of the node, so that a node that has lost its disk, or was restored from a backup, overwrites
-//! no earlier entry. Entries contain the command and what it changed, and no request bodies, which may have secrets in them.
+//! Each node numbers its entries, and each entry has the hash of the one before it, so any node can
+//! see that an entry was changed or is missing. Ids also contain the start time of the node, so
+//! that a node that has lost its disk, or was restored from a backup, overwrites no earlier entry.
+//! Entries contain the command and what it changed, and no request bodies, which may have secrets
+//! in them.
 
 mod changes;
 
@@ -25,7 +28,8 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// The number of the field group that holds an audit log entry in a replicated record. Such a record has no other group.
+/// The number of the field group that holds an audit log entry in a replicated record. Such a
+/// record has no other group.
 const ENTRY: u32 = 1;
 
 /// An entry of the audit log, as it is stored.
@@ -33,7 +37,8 @@ const ENTRY: u32 = 1;
 pub(crate) struct AuditEntry {
     /// When the node that made this audit log entry was started, in milliseconds since 1970.
     life: u64,
-    /// The sequence number of the audit log entry on its node, from 1 on. A node that has lost its records starts at 1 again.
+    /// The sequence number of the audit log entry on its node, from 1 on. A node that has lost its
+    /// records starts at 1 again.
     number: u64,
     /// Hash of the previous audit log entry, in hexadecimal; empty for the first.
     before: String,
@@ -109,7 +114,8 @@ pub(crate) fn find_tail(replica: &Replica, node: &str, wall: SystemTime) -> Audi
     }
 }
 
-/// Adds an entry to the audit log and to the access log. If the audit log is full, the access log still has it.
+/// Adds an entry to the audit log and to the access log. If the audit log is full, the access log
+/// still has it.
 pub fn record_event(
     records: &ReplicatedRecords,
     log: &AccessLog,
@@ -164,8 +170,9 @@ pub fn record_event(
     })
 }
 
-/// Returns up to `most` audit log entries of all nodes, the latest first, each with the cursor that a next page starts `after`. Also
-/// returns the names of nodes whose logs have changed or missing entries.
+/// Returns up to `most` audit log entries of all nodes, the latest first, each with the cursor that
+/// a next page starts `after`. Also returns the names of nodes whose logs have changed or missing
+/// entries.
 pub fn page(
     records: &ReplicatedRecords,
     after: Option<&str>,
@@ -208,7 +215,8 @@ pub fn page(
     })
 }
 
-/// Returns the audit log entry in a replicated record, the node that it was made on, and its stored form.
+/// Returns the audit log entry in a replicated record, the node that it was made on, and its stored
+/// form.
 fn read_entry(record: &Record) -> Option<(&Arc<str>, AuditEntry, &[u8])> {
     let group = record.groups.get(&ENTRY)?;
     Some((
@@ -241,7 +249,8 @@ fn shown_entry(node: &Arc<str>, entry: AuditEntry) -> AuditLogEntry {
     }
 }
 
-/// The hashes of one node's audit log entries, by the node's start time and the entry's sequence number.
+/// The hashes of one node's audit log entries, by the node's start time and the entry's sequence
+/// number.
 type HashChain = BTreeMap<(u64, u64), HashLink>;
 
 /// The hashes that link an audit log entry to the one before it.
@@ -263,8 +272,9 @@ impl HashLink {
     }
 }
 
-/// Whether the hash chain of a node's audit log is intact, so that no entry was changed or is missing. The oldest entries expire, so the
-/// first one that is left is not checked. The first entry after a restart has to be linked to a known entry, or to none.
+/// Whether the hash chain of a node's audit log is intact, so that no entry was changed or is
+/// missing. The oldest entries expire, so the first one that is left is not checked. The first
+/// entry after a restart has to be linked to a known entry, or to none.
 fn is_unbroken(list: &HashChain) -> bool {
     let known: HashSet<u128> = list.values().map(|link| link.own).collect();
     let mut before = None;
@@ -283,8 +293,8 @@ fn is_unbroken(list: &HashChain) -> bool {
 mod tests {
     use super::*;
 
-    /// Test data for one run of a node: its start time, the sequence numbers of its audit log entries, and the start time and number of the
-    /// entry that its first entry links to, if any.
+    /// Test data for one run of a node: its start time, the sequence numbers of its audit log
+    /// entries, and the start time and number of the entry that its first entry links to, if any.
     type Life = (u64, std::ops::Range<u64>, Option<(u64, u64)>);
 
     fn list(lives: &[Life]) -> HashChain {

@@ -1,7 +1,8 @@
-//! Each node's last reported backlog of messages on disk, replicated so that the cluster can show it while that node is down.
+//! Each node's last reported backlog of messages on disk, replicated so that the cluster can show
+//! it while that node is down.
 //!
-//! Only a node that has had a backlog has a record. The record never expires, because releases that do not know this record kind keep
-//! replicating it.
+//! Only a node that has had a backlog has a record. The record never expires, because releases that
+//! do not know this record kind keep replicating it.
 
 use super::{RecordWriteError, ReplicatedRecords};
 use cluster::{
@@ -11,8 +12,9 @@ use cluster::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The number of the field group that holds a node's queue backlog in a replicated record. Client and API key records do not use the
-/// number, so that no shoal release reports an edit conflict in this group as theirs.
+/// The number of the field group that holds a node's queue backlog in a replicated record. Client
+/// and API key records do not use the number, so that no shoal release reports an edit conflict in
+/// this group as theirs.
 const GROUP: u32 = 21;
 
 /// The most queues whose message counts fit into the replicated record of a node's backlog.
@@ -35,7 +37,8 @@ impl NodeBacklog {
 }
 
 impl ReplicatedRecords {
-    /// Returns the backlogs of the nodes that have queued messages. Does not wait for other work on records.
+    /// Returns the backlogs of the nodes that have queued messages. Does not wait for other work on
+    /// records.
     pub fn backlogs(&self) -> Vec<NodeBacklog> {
         lock(&self.backlogs)
             .values()

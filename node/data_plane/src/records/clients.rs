@@ -1,7 +1,9 @@
-//! Admin commands for clients and their API keys. Each command is translated into edits of replicated records, or fails with an error.
+//! Admin commands for clients and their API keys. Each command is translated into edits of
+//! replicated records, or fails with an error.
 //!
-//! A client is identified by its name, so if two nodes create the same client during a network partition, the result is one client. The id
-//! of an API key is random, or derived from the command's `Idempotency-Key`, so that a retried command creates only one key.
+//! A client is identified by its name, so if two nodes create the same client during a network
+//! partition, the result is one client. The id of an API key is random, or derived from the
+//! command's `Idempotency-Key`, so that a retried command creates only one key.
 
 pub(crate) mod accounts;
 mod changes;
@@ -48,7 +50,8 @@ use serde::Serialize;
 use serde_json::json;
 use std::{sync::Arc, time::Duration};
 
-/// The JSON members of clients, users and keys whose old and new values are recorded in the audit log.
+/// The JSON members of clients, users and keys whose old and new values are recorded in the audit
+/// log.
 const AUDITED: [&str; 15] = [
     "client",
     "name",
@@ -76,7 +79,8 @@ pub const ACCOUNT_PREFIX: &str = "account-";
 /// Name in the audit log for another node that forwards a request of an operator.
 pub const PEER: &str = "peer";
 
-/// Returns the record of the client with this name. If all clients of that name were revoked, returns the most recent of them.
+/// Returns the record of the client with this name. If all clients of that name were revoked,
+/// returns the most recent of them.
 pub fn find_client(replica: &Replica, name: &str) -> Option<Record> {
     let numbered =
         (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(name, number)));
@@ -91,8 +95,8 @@ pub fn find_client(replica: &Replica, name: &str) -> Option<Record> {
     last
 }
 
-/// Whether the record is an API key of a client, and matches the `client` and the import `source` where these are given. Tokens of
-/// operators belong to no client.
+/// Whether the record is an API key of a client, and matches the `client` and the import `source`
+/// where these are given. Tokens of operators belong to no client.
 pub fn belongs_to(record: &Record, client: Option<&str>, source: Option<&str>) -> bool {
     let is_theirs = |proof: ApiKeyProof| {
         *proof.env != *OPERATOR_ENV
@@ -105,7 +109,8 @@ pub fn belongs_to(record: &Record, client: Option<&str>, source: Option<&str>) -
 /// Why an admin command was refused.
 #[derive(Debug)]
 pub enum ChangeError {
-    /// The admin command's input is invalid. The message says what is wrong, and what would be valid.
+    /// The admin command's input is invalid. The message says what is wrong, and what would be
+    /// valid.
     Invalid(String),
     NoClient(String),
     NoUser(String),
@@ -127,7 +132,8 @@ impl From<RecordWriteError> for ChangeError {
     }
 }
 
-/// The result of a successful admin command: the record that it concerns, the reply for the operator, and what has changed.
+/// The result of a successful admin command: the record that it concerns, the reply for the
+/// operator, and what has changed.
 pub struct AppliedChange<T> {
     pub record: Record,
     pub reply: T,
@@ -137,8 +143,8 @@ pub struct AppliedChange<T> {
     pub changes: Option<AuditChanges>,
 }
 
-/// Checks the precondition of an admin command. It gets the bytes from which the record's entity tag is made, and returns whether they
-/// match.
+/// Checks the precondition of an admin command. It gets the bytes from which the record's entity
+/// tag is made, and returns whether they match.
 pub type StateCheck<'a> = dyn Fn(&[u8]) -> bool + 'a;
 
 /// The operator who gave an admin command, and the command's preconditions.
@@ -193,8 +199,9 @@ pub fn make(
     store_key(records, edits, &generated)
 }
 
-/// Returns the id of a new API key, which is random or derived from the `Idempotency-Key`. In the second case it also returns a hash of
-/// `command`, which detects a different command that reuses the `Idempotency-Key`.
+/// Returns the id of a new API key, which is random or derived from the `Idempotency-Key`. In the
+/// second case it also returns a hash of `command`, which detects a different command that reuses
+/// the `Idempotency-Key`.
 fn new_key_id(
     records: &ReplicatedRecords,
     command: &[u8],
@@ -212,8 +219,8 @@ fn new_key_id(
     Ok((ApiKeyId::new(id), Some(format!("{wish:032x}").into())))
 }
 
-/// If the command to create this API key has run before, returns its result again, without the key's secret. Fails if `wish`, the hash of
-/// the command, differs from the stored one.
+/// If the command to create this API key has run before, returns its result again, without the
+/// key's secret. Fails if `wish`, the hash of the command, differs from the stored one.
 fn made_before(
     records: &ReplicatedRecords,
     id: ApiKeyId,
@@ -254,7 +261,8 @@ fn first(
     }
 }
 
-/// Writes edits of replicated records, and returns the new state of the record `of`, with what has changed in it for the audit log.
+/// Writes edits of replicated records, and returns the new state of the record `of`, with what has
+/// changed in it for the audit log.
 fn apply_edits<T: Serialize>(
     records: &ReplicatedRecords,
     edits: Vec<RecordEdit>,
@@ -281,7 +289,8 @@ fn apply_edits<T: Serialize>(
     })
 }
 
-/// Writes the record edits that create an API key, and returns a result with the key's secret. The secret is never shown again.
+/// Writes the record edits that create an API key, and returns a result with the key's secret. The
+/// secret is never shown again.
 fn store_key(
     records: &ReplicatedRecords,
     edits: Vec<RecordEdit>,
@@ -294,8 +303,8 @@ fn store_key(
     Ok(done)
 }
 
-/// Builds the result of an admin command that was carried out before and changes nothing now. It succeeds again, so that a caller can
-/// repeat it until all nodes have the change.
+/// Builds the result of an admin command that was carried out before and changes nothing now. It
+/// succeeds again, so that a caller can repeat it until all nodes have the change.
 fn unchanged<T>(
     record: Record,
     describe: impl Fn(&Record) -> Option<T>,
@@ -393,7 +402,8 @@ fn last_revoked(replica: &Replica, name: &str) -> Option<Record> {
     of_name.last().filter(|record| record.end.is_some())
 }
 
-/// Replaces the API key `id` by a new one with the same settings. The old key stays valid for `overlap`.
+/// Replaces the API key `id` by a new one with the same settings. The old key stays valid for
+/// `overlap`.
 pub fn rotate(
     records: &ReplicatedRecords,
     id: &str,
@@ -492,7 +502,8 @@ pub fn revoke_key(
         return unchanged(over, |record| changed_key(records, record));
     }
     let before = key_record(records, id, context)?;
-    // A later import looks for the key under its alias, which is known only as long as the key's content is kept.
+    // A later import looks for the key under its alias, which is known only as long as the key's
+    // content is kept.
     let alias = ApiKeyId::parse(id)
         .and_then(|id| records.keys.get(id)?.alias())
         .map(|alias| alias.record_id());
@@ -552,8 +563,9 @@ pub fn create_client(
     apply_edits(records, vec![edit], id, changed_client)
 }
 
-/// Revokes a client and all of its API keys. Revoking the client already makes the keys invalid; each key is revoked too, so that its
-/// record expires. A key that another node creates at the same moment is not marked as revoked, but is invalid as well.
+/// Revokes a client and all of its API keys. Revoking the client already makes the keys invalid;
+/// each key is revoked too, so that its record expires. A key that another node creates at the same
+/// moment is not marked as revoked, but is invalid as well.
 pub fn revoke_client(
     records: &ReplicatedRecords,
     name: &str,
@@ -604,8 +616,8 @@ fn end_of(record: &Record, context: &ChangeContext<'_>) -> RecordEdit {
     }
 }
 
-/// Returns the record of a client's API key for a command that changes it. Fails if the key is unknown or revoked, if the command's
-/// precondition fails, or if the operator may not change it.
+/// Returns the record of a client's API key for a command that changes it. Fails if the key is
+/// unknown or revoked, if the command's precondition fails, or if the operator may not change it.
 fn key_record(
     records: &ReplicatedRecords,
     id: &str,
@@ -655,7 +667,8 @@ fn client_record_of(
     }
 }
 
-/// Refuses a non-admin's change to a user who is an operator: with another password or secret, that user's roles could be taken over.
+/// Refuses a non-admin's change to a user who is an operator: with another password or secret, that
+/// user's roles could be taken over.
 fn check_may_change(client: &Record, context: &ChangeContext<'_>) -> Result<(), ChangeError> {
     let terms: UserTerms = from_json(client.content(USER_TERMS_GROUP)).unwrap_or_default();
     if terms.admin_roles.is_empty() || context.is_admin {
@@ -679,7 +692,8 @@ fn current(
     }
 }
 
-/// Returns the content that the entity tag of a record is made of. It changes with every change of the record.
+/// Returns the content that the entity tag of a record is made of. It changes with every change of
+/// the record.
 pub fn etag_content(record: &Record) -> Vec<u8> {
     record.encode().to_vec()
 }

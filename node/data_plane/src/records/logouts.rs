@@ -1,4 +1,5 @@
-//! Ends browser login sessions and cached answers on all nodes, using the same kind of replicated record as a token revocation.
+//! Ends browser login sessions and cached answers on all nodes, using the same kind of replicated
+//! record as a token revocation.
 
 use super::{RecordWriteError, ReplicatedRecords};
 use actors::credentials::{
@@ -10,7 +11,8 @@ use config::unix_time;
 use std::sync::Arc;
 
 impl ReplicatedRecords {
-    /// Tells all nodes to forget what issuers and authorisation services have said about the callers with these names. Blocks.
+    /// Tells all nodes to forget what issuers and authorisation services have said about the
+    /// callers with these names. Blocks.
     pub fn forget_answers(
         &self,
         names: &[&str],
@@ -35,10 +37,12 @@ impl ReplicatedRecords {
         self.write(names.iter().map(edit).collect())
     }
 
-    /// Revokes the browser login sessions of `provider` that `mark` selects. Returns the records to replicate to peers. Blocks.
+    /// Revokes the browser login sessions of `provider` that `mark` selects. Returns the records to
+    /// replicate to peers. Blocks.
     ///
-    /// Each logout takes a record, and any user can sign in and out without limit. Once the space for revocations is full, all sessions of
-    /// `user` are revoked instead, which takes only one record.
+    /// Each logout takes a record, and any user can sign in and out without limit. Once the space
+    /// for revocations is full, all sessions of `user` are revoked instead, which takes only one
+    /// record.
     pub fn end_sessions(
         &self,
         provider: &str,
@@ -51,7 +55,8 @@ impl ReplicatedRecords {
             Some(user) => SessionMark::User(user),
             None => return Err(RecordWriteError::Refused(RecordRefusal::Full)),
         };
-        // Only the record's stamp is read. Equal content would not be written, and a second logout would leave the stamp of the first.
+        // Only the record's stamp is read. Equal content would not be written, and a second logout
+        // would leave the stamp of the first.
         let at = unix_time(self.wall()).as_millis();
         let groups = vec![(1, Bytes::from(format!("{{\"at_ms\":{at}}}")))];
         self.write(vec![RecordEdit {

@@ -1,8 +1,9 @@
 //! Checks the passwords of users, for `/auth` and the admin API.
 //!
-//! Password hashing is deliberately expensive in time and memory. It runs on separate threads with limited concurrency, and a successful
-//! check is cached for a few minutes. A caller cannot distinguish a wrong password from a user that is unknown, disabled or without a
-//! password, either by the response or by its timing.
+//! Password hashing is deliberately expensive in time and memory. It runs on separate threads with
+//! limited concurrency, and a successful check is cached for a few minutes. A caller cannot
+//! distinguish a wrong password from a user that is unknown, disabled or without a password, either
+//! by the response or by its timing.
 
 mod argon2id;
 #[cfg(test)]
@@ -60,7 +61,8 @@ pub enum PasswordError {
     Busy,
 }
 
-/// A node's state for checking logins: the throttle for failed attempts, and the password checks in progress or recently passed.
+/// A node's state for checking logins: the throttle for failed attempts, and the password checks in
+/// progress or recently passed.
 #[derive(Default)]
 pub struct Logins {
     /// Throttles logins after wrong secrets or passwords of any kind.
@@ -72,13 +74,15 @@ pub struct Logins {
 struct PasswordChecks {
     places: Arc<Semaphore>,
     cores: Arc<Semaphore>,
-    /// The hasher for password fingerprints. Its key is random, so that a fingerprint says nothing about a password.
+    /// The hasher for password fingerprints. Its key is random, so that a fingerprint says nothing
+    /// about a password.
     fingerprints: OnceLock<SipHasher24>,
     /// When each remembered password was hashed, by its fingerprint.
     remembered: Mutex<HashMap<u128, Instant>>,
 }
 
-/// The parts of the node that a password check uses, such as the registry of clients and the login throttle.
+/// The parts of the node that a password check uses, such as the registry of clients and the login
+/// throttle.
 #[derive(Clone, Copy)]
 struct PasswordContext<'a> {
     world: &'a dyn World,
@@ -160,7 +164,8 @@ impl PasswordChecks {
         let user = find_user(clients, name);
         let hash = user.as_ref().map(|user| user.user.password_hash.clone());
         let given = password.to_vec();
-        // The next password is hashed once this one is counted. If the caller leaves, hashing goes on and keeps its place for as long.
+        // The next password is hashed once this one is counted. If the caller leaves, hashing goes
+        // on and keeps its place for as long.
         let (is_right, _held) = offload(world, move || {
             let hash = hash.as_ref().map_or(STAND_IN, |hash| hash.reveal());
             (is_right(hash, &given), (place, core))
@@ -181,8 +186,8 @@ impl PasswordChecks {
         }
     }
 
-    /// Returns the fingerprint under which a correct password is remembered. It includes the stored hash, so a change of password
-    /// invalidates it.
+    /// Returns the fingerprint under which a correct password is remembered. It includes the stored
+    /// hash, so a change of password invalidates it.
     fn fingerprint(&self, world: &dyn World, user: &PasswordUser, password: &[u8]) -> u128 {
         let mut hasher = *self
             .fingerprints
@@ -218,7 +223,8 @@ impl PasswordChecks {
 }
 
 impl PasswordUser {
-    /// Returns the current state of this user. `None` if the user was disabled or got another password after the password check.
+    /// Returns the current state of this user. `None` if the user was disabled or got another
+    /// password after the password check.
     pub fn refreshed(&self) -> Option<Self> {
         let user = self
             .client

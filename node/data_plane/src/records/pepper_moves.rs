@@ -1,6 +1,7 @@
 //! Moves records from old peppers to the active one, and says what still needs an old one.
 //!
-//! A move is stamped with the time of the rotation. So it loses against an operator's later change, and against a move to a later pepper.
+//! A move is stamped with the time of the rotation. So it loses against an operator's later change,
+//! and against a move to a later pepper.
 
 use super::{RecordWriteError, ReplicatedRecords, acme::SealedKey};
 use actors::credentials::{
@@ -46,7 +47,8 @@ impl ReplicatedRecords {
         self.merge_moved(&moves.into_iter().filter_map(moved).collect::<Vec<_>>())
     }
 
-    /// Encrypts with the active pepper the private keys that need one of these, and returns the changed records. Blocks.
+    /// Encrypts with the active pepper the private keys that need one of these, and returns the
+    /// changed records. Blocks.
     pub(crate) fn move_private_keys(&self, peppers: &[KeyId], rotated: SystemTime) -> Vec<Record> {
         let moved = |(record, group, key): (Record, u32, SealedKey)| {
             let mut content: Map<String, Value> = from_json(record.content(group))?;

@@ -1,5 +1,6 @@
-//! Writes pending replicated records to disk in the background, and removes expired records. Code that only reads or merges records never
-//! waits for this writer, because a disk may hang indefinitely.
+//! Writes pending replicated records to disk in the background, and removes expired records. Code
+//! that only reads or merges records never waits for this writer, because a disk may hang
+//! indefinitely.
 
 use super::{RecordState, RecordWriteError, ReplicatedRecords, keep_latest};
 use actors::runtime::background_task::BackgroundTask;
@@ -58,7 +59,8 @@ impl BackgroundTask for RecordWriter {
                         writing.await
                     }
                 };
-                // This also resets the flag if an earlier run of this task ended during a write that hung.
+                // This also resets the flag if an earlier run of this task ended during a write
+                // that hung.
                 records.set_hanging(false);
                 if !more {
                     // New records and the end of the interval are handled alike.
@@ -89,8 +91,8 @@ struct WriteBatch {
 }
 
 impl RecordState {
-    /// Chooses the replicated records for the next disk write. Records that have shrunk are written first, in a batch of their own, because
-    /// a full disk accepts nothing else.
+    /// Chooses the replicated records for the next disk write. Records that have shrunk are written
+    /// first, in a batch of their own, because a full disk accepts nothing else.
     fn next_batch(&mut self) -> WriteBatch {
         if !self.smaller.is_empty() {
             let some: Vec<RecordId> = self.smaller.iter().copied().take(WRITTEN_AT_ONCE).collect();
@@ -124,7 +126,8 @@ impl RecordState {
         records
     }
 
-    /// Marks replicated records as written to disk. Those that have changed since the write began stay in `unwritten`.
+    /// Marks replicated records as written to disk. Those that have changed since the write began
+    /// stay in `unwritten`.
     fn mark_written(&mut self, records: &BTreeMap<RecordId, Option<Bytes>>) {
         let now = self.encode_records(&records.keys().copied().collect::<Vec<_>>());
         for (id, written) in records {
@@ -145,7 +148,8 @@ impl RecordState {
 }
 
 impl ReplicatedRecords {
-    /// Stores some of the replicated records that are not on the disk yet. Returns whether there are more that the disk may take. Blocks.
+    /// Stores some of the replicated records that are not on the disk yet. Returns whether there
+    /// are more that the disk may take. Blocks.
     pub(super) fn write_batch(&self) -> bool {
         let _at_work = self.write_lock();
         let WriteBatch {
@@ -188,7 +192,8 @@ impl ReplicatedRecords {
         more
     }
 
-    /// Records whether the disk hangs. While it does, changes are refused at once instead of waiting.
+    /// Records whether the disk hangs. While it does, changes are refused at once instead of
+    /// waiting.
     pub(super) fn set_hanging(&self, hangs: bool) {
         self.hangs.store(hangs, Relaxed);
         if hangs {
@@ -211,7 +216,8 @@ impl ReplicatedRecords {
         self.hangs.load(Relaxed)
     }
 
-    /// Waits until the latest entry of the audit log is stored, the disk has failed, or `AUDIT_WAIT_MAX` is over.
+    /// Waits until the latest entry of the audit log is stored, the disk has failed, or
+    /// `AUDIT_WAIT_MAX` is over.
     pub async fn wait_for_audit(&self) {
         let latest = self.audit_number.load(Relaxed);
         let stored = async {
@@ -225,12 +231,13 @@ impl ReplicatedRecords {
                 tried.await;
             }
         };
-        // Other nodes and the access log have the entry, so a disk that hangs does not block admin commands.
+        // Other nodes and the access log have the entry, so a disk that hangs does not block admin
+        // commands.
         let _ = timeout(AUDIT_WAIT_MAX, stored).await;
     }
 
-    /// Updates two atomics that are read without locking `state`: the count of unwritten replicated records, and the number of the last
-    /// audit log entry on disk.
+    /// Updates two atomics that are read without locking `state`: the count of unwritten replicated
+    /// records, and the number of the last audit log entry on disk.
     pub(super) fn update_counts(&self, state: &RecordState) {
         self.unwritten.store(state.unwritten.len(), Relaxed);
         if !state.unwritten.contains(&state.audit_tail.id(&self.origin)) {

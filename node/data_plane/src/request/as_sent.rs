@@ -1,9 +1,10 @@
-//! Saves the request as the caller sent it, for steps that run after `request.keep`, `request.remove` and external processors have changed
-//! it.
+//! Saves the request as the caller sent it, for steps that run after `request.keep`,
+//! `request.remove` and external processors have changed it.
 //!
-//! The ids and groups of queued messages, idempotency, validation and protocol headers all use this copy, so those settings do not affect
-//! them. The copy contains no credentials, and a header that the route or shoal sets has its new value. `sent_values` serves the same
-//! purpose for placeholders and expressions, and `as_served` provides the request that access checks evaluate.
+//! The ids and groups of queued messages, idempotency, validation and protocol headers all use this
+//! copy, so those settings do not affect them. The copy contains no credentials, and a header that
+//! the route or shoal sets has its new value. `sent_values` serves the same purpose for
+//! placeholders and expressions, and `as_served` provides the request that access checks evaluate.
 
 use crate::{
     live::snapshot::LiveRoute,
@@ -19,14 +20,16 @@ use actors::credentials::api_keys::ApiKeyRegistry;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, request::Parts};
 
-/// The original query and body that an external processor has replaced. Kept in the request's extensions until the request is prepared.
+/// The original query and body that an external processor has replaced. Kept in the request's
+/// extensions until the request is prepared.
 #[derive(Clone, Default)]
 pub(super) struct Replaced {
     pub(super) query: Option<String>,
     pub(super) body: Option<Bytes>,
 }
 
-/// The headers, query and body as the caller sent them. Each is `None` as long as the upstream request still has it unchanged.
+/// The headers, query and body as the caller sent them. Each is `None` as long as the upstream
+/// request still has it unchanged.
 #[derive(Default)]
 pub(super) struct SentRequest {
     headers: Option<HeaderMap>,
@@ -56,7 +59,8 @@ impl SentRequest {
         })
     }
 
-    /// Copies the headers that the route or shoal writes from `changed`, the upstream headers, into the saved copy of the caller's request.
+    /// Copies the headers that the route or shoal writes from `changed`, the upstream headers, into
+    /// the saved copy of the caller's request.
     #[cold]
     pub(super) fn take_written(&mut self, changed: &HeaderMap, live: &LiveRoute) {
         let edits = &live.route.request.headers;
@@ -105,12 +109,14 @@ impl PreparedForward<'_> {
             .unwrap_or(&checked.query)
     }
 
-    /// Returns the body as the caller sent it, or `None` if the upstream request still has it unchanged.
+    /// Returns the body as the caller sent it, or `None` if the upstream request still has it
+    /// unchanged.
     pub(super) fn sent_body(&self) -> Option<&Bytes> {
         self.sent.as_ref()?.replaced.body.as_ref()
     }
 
-    /// Saves the body as the caller sent it. Must be called before the body is changed; only the first call counts.
+    /// Saves the body as the caller sent it. Must be called before the body is changed; only the
+    /// first call counts.
     pub(super) fn keep_sent_body(&mut self, body: &Bytes) {
         self.sent
             .get_or_insert_default()
@@ -119,7 +125,8 @@ impl PreparedForward<'_> {
             .get_or_insert_with(|| body.clone());
     }
 
-    /// Restores the caller's `connect-*` and `Accept` headers, which are needed to translate the call to gRPC and which no endpoint gets.
+    /// Restores the caller's `connect-*` and `Accept` headers, which are needed to translate the
+    /// call to gRPC and which no endpoint gets.
     pub(super) fn restore_call_headers(&mut self) {
         let Some(sent) = self.sent.as_ref().and_then(|sent| sent.headers.as_ref()) else {
             return;
@@ -140,7 +147,8 @@ impl PreparedForward<'_> {
         self.request.headers.extend(lost);
     }
 
-    /// Gives a rejected request its headers back. They say in which form its caller expects the error.
+    /// Gives a rejected request its headers back. They say in which form its caller expects the
+    /// error.
     pub(super) fn return_headers(&mut self, parts: &mut Parts) {
         let sent = self.sent.as_mut().and_then(|sent| sent.headers.take());
         parts.headers = sent.unwrap_or_else(|| std::mem::take(&mut self.request.headers));

@@ -1,7 +1,8 @@
 //! Describes a request as it will actually be served. Every access check evaluates this form.
 //!
-//! A route may treat several spellings of a path as the same, change the method, serve a file with a different name, or translate to gRPC,
-//! where a field has two names. Each of these could bypass a check that saw only what the caller sent.
+//! A route may treat several spellings of a path as the same, change the method, serve a file with
+//! a different name, or translate to gRPC, where a field has two names. Each of these could bypass
+//! a check that saw only what the caller sent.
 
 use crate::{
     live::{grpc_methods::GrpcMethods, snapshot::LiveRoute},
@@ -41,8 +42,9 @@ impl<'a> Methods<'a> {
     }
 }
 
-/// Returns the path as route matching sees it, if that differs from `path`: with repeated slashes merged and, if the route ignores case, in
-/// the letter case in which the CEL condition spells its words.
+/// Returns the path as route matching sees it, if that differs from `path`: with repeated slashes
+/// merged and, if the route ignores case, in the letter case in which the CEL condition spells its
+/// words.
 pub(super) fn routed_path(route: &Route, path: &str, condition: &Expression) -> Option<String> {
     let merged = path.contains("//").then(|| {
         String::from_utf8_lossy(&request_target::merge_slashes(path.as_bytes())).into_owned()
@@ -54,8 +56,9 @@ pub(super) fn routed_path(route: &Route, path: &str, condition: &Expression) -> 
     folded.or(merged).filter(|routed| routed != path)
 }
 
-/// Returns the path from which a CEL condition's captures are also taken, if that differs from `path`: with repeated slashes merged and, if
-/// the route ignores case, with the words of the condition's string literals in the letter case that they have there.
+/// Returns the path from which a CEL condition's captures are also taken, if that differs from
+/// `path`: with repeated slashes merged and, if the route ignores case, with the words of the
+/// condition's string literals in the letter case that they have there.
 pub(super) fn routed_captures(route: &Route, path: &str, condition: &Expression) -> Option<String> {
     let merged =
         String::from_utf8_lossy(&request_target::merge_slashes(path.as_bytes())).into_owned();
@@ -67,8 +70,9 @@ pub(super) fn routed_captures(route: &Route, path: &str, condition: &Expression)
     (routed != path).then_some(routed)
 }
 
-/// Decodes the percent-encoded spaces and non-ASCII bytes of a path, if a path literal in the CEL condition has such characters unescaped,
-/// so that the two can be compared. All other escapes stay.
+/// Decodes the percent-encoded spaces and non-ASCII bytes of a path, if a path literal in the CEL
+/// condition has such characters unescaped, so that the two can be compared. All other escapes
+/// stay.
 pub(super) fn as_condition_writes<'p>(path: &'p str, condition: &Expression) -> Cow<'p, str> {
     if !path.contains('%') || !condition.has_unescaped_text() {
         return path.into();
@@ -89,8 +93,8 @@ pub(super) fn as_condition_writes<'p>(path: &'p str, condition: &Expression) -> 
     String::from_utf8_lossy(&text).into_owned().into()
 }
 
-/// Returns the other paths under which a file's content is served: the caller's `path` with `added` appended, and, for a precompressed
-/// file, the path of its original.
+/// Returns the other paths under which a file's content is served: the caller's `path` with `added`
+/// appended, and, for a precompressed file, the path of its original.
 pub(super) fn paths_of_file(route: &Route, path: &str, added: &str) -> Vec<String> {
     let own = [path, added].concat();
     let is_precompressed = route
@@ -111,7 +115,8 @@ pub(super) fn paths_of_file(route: &Route, path: &str, added: &str) -> Vec<Strin
         .collect()
 }
 
-/// Whether `route` may serve the content of `path`: no other route matches that path, or `route` is protected at least as strictly.
+/// Whether `route` may serve the content of `path`: no other route matches that path, or `route` is
+/// protected at least as strictly.
 pub(super) fn may_serve(
     route: &Route,
     path: &str,
@@ -135,7 +140,8 @@ pub(super) fn may_serve(
 pub(super) struct FieldNames(Vec<Option<GrpcCall>>);
 
 impl FieldNames {
-    /// Looks up the gRPC methods that a request may call. Returns `None` unless a service of the route translates to gRPC.
+    /// Looks up the gRPC methods that a request may call. Returns `None` unless a service of the
+    /// route translates to gRPC.
     pub(super) fn of(
         live: &LiveRoute,
         checked: &CheckedRequest<'_>,
@@ -183,8 +189,8 @@ impl FieldNames {
             .map(|(_, value)| unescape(value))
     }
 
-    /// Removes from the request target the query parameters that are aliases, by naming the same gRPC field, of those that the route
-    /// removes or sets.
+    /// Removes from the request target the query parameters that are aliases, by naming the same
+    /// gRPC field, of those that the route removes or sets.
     pub(super) fn without_other_names(&self, route: &Route, target: PathAndQuery) -> PathAndQuery {
         let edits = &route.request;
         let set = edits

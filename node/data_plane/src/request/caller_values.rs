@@ -1,4 +1,5 @@
-//! Reads the values of the caller's identity for placeholders, and turns them into segments of a path.
+//! Reads the values of the caller's identity for placeholders, and turns them into segments of a
+//! path.
 
 use super::rejection::{Rejection, ValueRefusal};
 use crate::protocol::request_target::{self, PathReadings};
@@ -16,11 +17,13 @@ const SEGMENT_MAX: usize = 1024;
 #[derive(Clone, Copy)]
 pub(super) enum PathOwner<'i> {
     Caller(Option<&'i Identity>),
-    /// The path only serves to find an operation or a gRPC method, before the caller is known. It is never sent.
+    /// The path only serves to find an operation or a gRPC method, before the caller is known. It
+    /// is never sent.
     Anyone,
 }
 
-/// Returns the plan of the credential or its client, or else that of the route's first provider that has one.
+/// Returns the plan of the credential or its client, or else that of the route's first provider
+/// that has one.
 #[inline]
 pub(super) fn plan(identity: &Identity, route: &Route) -> Option<Arc<str>> {
     identity.plan().or_else(|| {
@@ -108,7 +111,8 @@ fn is_own_and_single(
     }
 }
 
-/// Returns the template with the owner's values as literal text. `path` is the caller's, from which captures are filled in later.
+/// Returns the template with the owner's values as literal text. `path` is the caller's, from which
+/// captures are filled in later.
 pub(super) fn fill(
     template: &PathTemplate,
     owner: PathOwner<'_>,
@@ -120,7 +124,8 @@ pub(super) fn fill(
         .iter()
         .rposition(|part| matches!(part, PathTemplatePart::Identity(_)))
         .unwrap_or_default();
-    // A capture must neither lead out of the caller's segment, nor move that segment to another place.
+    // A capture must neither lead out of the caller's segment, nor move that segment to another
+    // place.
     let is_safe = |name: &str, at: usize| {
         let capture = route.matcher.path.capture(path, name).unwrap_or_default();
         !may_climb(capture) && (at >= last_value || is_one_segment(capture, route))
@@ -149,8 +154,8 @@ pub(super) fn fill(
     filled.collect::<Result<_, _>>().map(PathTemplate)
 }
 
-/// Encodes a value as one segment. `None` if an endpoint may read it as none or as several. Many decode a path before they split it, so the
-/// route's rules for callers' paths hold here, too.
+/// Encodes a value as one segment. `None` if an endpoint may read it as none or as several. Many
+/// decode a path before they split it, so the route's rules for callers' paths hold here, too.
 fn segment(value: &str, route: &Route) -> Option<String> {
     let is_name = |piece: &str| {
         !piece
@@ -171,7 +176,8 @@ fn segment(value: &str, route: &Route) -> Option<String> {
     let encoded = percent::encode(value);
     let path = format!("/{encoded}");
     let spelling = request_target::normalise(&path).ok()?;
-    // `transparent` turns these keys on for callers' paths, whose readings it compares with the routes.
+    // `transparent` turns these keys on for callers' paths, whose readings it compares with the
+    // routes.
     let is_allowed = |has: bool, is_kept: bool| !has || is_kept && !route.transparent;
     let is_plain = is_allowed(spelling.encoded_slash, route.encoded_slash)
         && is_allowed(value.contains(';'), route.semicolon)

@@ -1,4 +1,5 @@
-//! The state of a caller's connection that its requests share, such as its addresses and TLS session.
+//! The state of a caller's connection that its requests share, such as its addresses and TLS
+//! session.
 
 use crate::{
     live::{
@@ -43,7 +44,8 @@ pub struct ConnectionContext {
     pub(crate) requests: AtomicU64,
     /// The number of unknown API keys that were sent on this connection.
     pub(crate) wrong_keys: AtomicU32,
-    /// The connections to endpoints that this caller has authenticated, as with NTLM, and that other callers must not share.
+    /// The connections to endpoints that this caller has authenticated, as with NTLM, and that
+    /// other callers must not share.
     pub(crate) private: OnceLock<Arc<PrivateConnections>>,
     pub(crate) _counted: CountedConnection,
 }
@@ -68,7 +70,8 @@ pub struct ConnectionInfo<'a> {
 }
 
 impl ConnectionInfo<'_> {
-    /// Refuses a host that the certificate of this connection does not cover (RFC 9110, section 15.5.20).
+    /// Refuses a host that the certificate of this connection does not cover (RFC 9110, section
+    /// 15.5.20).
     #[inline]
     pub(crate) fn check_host(&self, head: &CheckedHead) -> Result<(), Rejection> {
         match self.tls {
@@ -87,8 +90,9 @@ impl ConnectionContext {
         self.environment.is_trusted(self.address.ip())
     }
 
-    /// Whether a failure is ignored for the endpoint's health. A timeout is ignored if the caller has closed its sending side, because that
-    /// caller has probably gone and nothing waits for the response.
+    /// Whether a failure is ignored for the endpoint's health. A timeout is ignored if the caller
+    /// has closed its sending side, because that caller has probably gone and nothing waits for the
+    /// response.
     pub(crate) fn excuses(&self, failure: EndpointFailure) -> bool {
         failure == EndpointFailure::Timeout && self.timer.is_half_closed()
     }
@@ -104,8 +108,9 @@ impl ConnectionContext {
         }
     }
 
-    /// The size of the largest request head that the HTTP codec has to accept, in bytes. If the listener has `transparent` routes, it is
-    /// their limit; other routes apply the listener's normal limit later.
+    /// The size of the largest request head that the HTTP codec has to accept, in bytes. If the
+    /// listener has `transparent` routes, it is their limit; other routes apply the listener's
+    /// normal limit later.
     pub(crate) fn head_size_max(&self) -> u64 {
         let listener = &self.settings.listener;
         let has_transparent = self

@@ -1,5 +1,6 @@
-//! Records what a connection is doing and since when. The code that serves the connection writes it; the driver reads it when its timer
-//! fires and decides whether a timeout has expired. The driver is in `listener/connection_driver.rs`.
+//! Records what a connection is doing and since when. The code that serves the connection writes
+//! it; the driver reads it when its timer fires and decides whether a timeout has expired. The
+//! driver is in `listener/connection_driver.rs`.
 
 mod waiting;
 
@@ -23,25 +24,29 @@ use std::{
 };
 use tokio::{task::coop::unconstrained, time::Sleep};
 
-/// An HTTP/2 response may make no progress for this many times `write_stall` while others on its connection do, because people pause
-/// videos. After that, the connection is shut down gracefully, because the response occupies memory.
+/// An HTTP/2 response may make no progress for this many times `write_stall` while others on its
+/// connection do, because people pause videos. After that, the connection is shut down gracefully,
+/// because the response occupies memory.
 const PAUSED_RESPONSE_FACTOR: u32 = 5;
 
-/// Values of [`ConnectionTimer::body`] for a chunked body and for a tunnel. A known length is stored plus one, because 0 means "not set".
+/// Values of [`ConnectionTimer::body`] for a chunked body and for a tunnel. A known length is
+/// stored plus one, because 0 means "not set".
 const CHUNKED: u64 = u64::MAX;
 const TUNNEL: u64 = u64::MAX - 1;
 
-/// How long an HTTP/1.1 connection is idle before the codec's memory is freed. A shorter time would slow down callers that send one request
-/// after another.
+/// How long an HTTP/1.1 connection is idle before the codec's memory is freed. A shorter time would
+/// slow down callers that send one request after another.
 const SUSPEND_AFTER: Duration = Duration::from_millis(250);
 
-/// The list of watched responses is cleaned up when it has this many entries, and later when it has twice as many as after the last time.
+/// The list of watched responses is cleaned up when it has this many entries, and later when it has
+/// twice as many as after the last time.
 const WATCHED_RESPONSES_MIN: usize = 128;
 
 /// A response whose caller may have stopped reading while an endpoint waits to send more.
 pub(crate) trait StalledResponse: Send + Sync {
-    /// Releases the connection to the endpoint if the caller has read nothing for the duration `most`, or if the request's deadline has
-    /// passed. Returns true if it is released and the caller has read nothing for that long.
+    /// Releases the connection to the endpoint if the caller has read nothing for the duration
+    /// `most`, or if the request's deadline has passed. Returns true if it is released and the
+    /// caller has read nothing for that long.
     fn release_if_stalled(&self, now: Instant, most: Duration) -> bool;
 }
 
@@ -50,13 +55,15 @@ pub(crate) struct ConnectionTimer {
     began: Instant,
     /// The number of requests without a complete response.
     active: AtomicUsize,
-    /// Whether a request head has begun to arrive: bytes were received while no request was in progress.
+    /// Whether a request head has begun to arrive: bytes were received while no request was in
+    /// progress.
     in_head: AtomicBool,
     /// When the connection became idle or a head began, in nanoseconds since `began`.
     since: AtomicU64,
     /// The number of requests with a complete response.
     completed_requests: AtomicU64,
-    /// The body length of the request whose head hyper has read, until `guarded_stream.rs` takes it. 0 if there is none; see [`CHUNKED`].
+    /// The body length of the request whose head hyper has read, until `guarded_stream.rs` takes
+    /// it. 0 if there is none; see [`CHUNKED`].
     body: AtomicU64,
     /// The request target as the caller sent it, if hyper was given a rewritten one.
     target: Mutex<Vec<u8>>,
@@ -64,34 +71,41 @@ pub(crate) struct ConnectionTimer {
     target_changed: AtomicBool,
     /// When a write was first blocked, in nanoseconds since `began`; 0 while writes make progress.
     write_blocked_since: AtomicU64,
-    /// A route's override of the listener's `write_stall` timeout, in nanoseconds; 0 until a `transparent` route has been used.
+    /// A route's override of the listener's `write_stall` timeout, in nanoseconds; 0 until a
+    /// `transparent` route has been used.
     write_stall: AtomicU64,
-    /// The deadline for an endpoint's response, in nanoseconds since `began`; 0 if none is expected.
+    /// The deadline for an endpoint's response, in nanoseconds since `began`; 0 if none is
+    /// expected.
     response_due: AtomicU64,
     response_late: AtomicBool,
-    /// When the caller was found to have closed its sending side, or was last sent something after that, in nanoseconds since `began`; 0
-    /// while that side is open.
+    /// When the caller was found to have closed its sending side, or was last sent something after
+    /// that, in nanoseconds since `began`; 0 while that side is open.
     half_closed: AtomicU64,
     /// The number of HTTP/2 responses with data that cannot be sent until the caller reads more.
     held_responses: AtomicUsize,
-    /// The number of HTTP/2 response pieces that had to wait for the caller and were then sent. An increase shows progress.
+    /// The number of HTTP/2 response pieces that had to wait for the caller and were then sent. An
+    /// increase shows progress.
     released_pieces: AtomicU64,
-    /// The responses that endpoints are still sending, watched in case the caller stops reading, and the length at which ended ones are
-    /// next removed from the list.
+    /// The responses that endpoints are still sending, watched in case the caller stops reading,
+    /// and the length at which ended ones are next removed from the list.
     watched_responses: Mutex<(Vec<Weak<dyn StalledResponse>>, usize)>,
     /// The open streams of an HTTP/2 connection.
     streams: Mutex<OpenStreams>,
     shutdown_requested: AtomicBool,
     /// Whether the codec's memory may be freed while the connection is idle.
     may_suspend: AtomicBool,
-    /// Whether the HTTP codec is being dropped to free its memory while the connection is idle. The caller's connection stays open.
+    /// Whether the HTTP codec is being dropped to free its memory while the connection is idle. The
+    /// caller's connection stays open.
     suspended: AtomicBool,
-    /// Whether the connection closes after the current response. The caller may still be sending then.
+    /// Whether the connection closes after the current response. The caller may still be sending
+    /// then.
     closes_after_response: AtomicBool,
-    /// Whether the connection is closing: everything is sent, and only the caller's remaining bytes are read, under a separate time limit.
+    /// Whether the connection is closing: everything is sent, and only the caller's remaining bytes
+    /// are read, under a separate time limit.
     ending: AtomicBool,
     flooded: AtomicBool,
-    /// When bytes of an incomplete body of HTTP/1 were last read, in nanoseconds since `began`; 0 if there is no such body.
+    /// When bytes of an incomplete body of HTTP/1 were last read, in nanoseconds since `began`; 0
+    /// if there is no such body.
     upload_read: AtomicU64,
     /// Whether the connection is ended because the node is out of memory.
     cut_off: AtomicBool,
@@ -99,7 +113,8 @@ pub(crate) struct ConnectionTimer {
     expired: AtomicU8,
 }
 
-/// Tracks since when no response on a connection has made progress, as seen by the periodic checks of its timeouts.
+/// Tracks since when no response on a connection has made progress, as seen by the periodic checks
+/// of its timeouts.
 #[derive(Default)]
 pub(crate) struct ResponseStall {
     moved: u64,
@@ -116,8 +131,9 @@ pub(crate) enum ConnectionTimeout {
     Write,
     /// An endpoint's response is late. The connection itself is fine.
     Response,
-    /// The caller has closed its sending side, and its response does not begin or go on. Some callers do that and wait, but most have gone,
-    /// and their requests would occupy an endpoint for nothing.
+    /// The caller has closed its sending side, and its response does not begin or go on. Some
+    /// callers do that and wait, but most have gone, and their requests would occupy an endpoint
+    /// for nothing.
     HalfClosed,
 }
 
@@ -211,7 +227,8 @@ impl ConnectionTimer {
         })
     }
 
-    /// Stores the request target as the caller sent it, because hyper is given a rewritten one to parse.
+    /// Stores the request target as the caller sent it, because hyper is given a rewritten one to
+    /// parse.
     pub(crate) fn set_sent_target(&self, target: Vec<u8>) {
         *lock(&self.target) = target;
         self.target_changed.store(true, Relaxed);
@@ -248,7 +265,8 @@ impl ConnectionTimer {
         }
     }
 
-    /// Records that response bytes were sent, which restarts the timeout of a connection whose caller has closed its sending side.
+    /// Records that response bytes were sent, which restarts the timeout of a connection whose
+    /// caller has closed its sending side.
     pub(crate) fn bytes_sent(&self) {
         if self.is_half_closed() {
             self.set_half_closed();
@@ -262,8 +280,9 @@ impl ConnectionTimer {
         }
     }
 
-    /// Sets the deadline for the response to the current request of an HTTP/1.1 connection. This costs two atomic stores, where a timer for
-    /// each request would cost more than all other timeouts together.
+    /// Sets the deadline for the response to the current request of an HTTP/1.1 connection. This
+    /// costs two atomic stores, where a timer for each request would cost more than all other
+    /// timeouts together.
     pub(crate) fn expect_response(&self, due: Instant) {
         self.response_late.store(false, Relaxed);
         self.response_due.store(self.nanos(due).max(1), Relaxed);
@@ -293,8 +312,8 @@ impl ConnectionTimer {
         self.response_late.load(Relaxed)
     }
 
-    /// Records that a piece of an HTTP/2 response waits for the caller. On HTTP/1.1 a full socket shows that; on HTTP/2 a flow-control
-    /// window may be closed while the socket has room.
+    /// Records that a piece of an HTTP/2 response waits for the caller. On HTTP/1.1 a full socket
+    /// shows that; on HTTP/2 a flow-control window may be closed while the socket has room.
     pub(crate) fn response_held(&self) {
         self.held_responses.fetch_add(1, Relaxed);
     }
@@ -328,9 +347,10 @@ impl ConnectionTimer {
         self.streams().take_refused()
     }
 
-    /// Whether a response occupies memory and has made no progress for the duration `most`: either its endpoint connection was released for
-    /// that, or the response is complete and waits for the caller's HTTP/2 flow-control window. Other incomplete responses are not counted,
-    /// because they may wait for an endpoint.
+    /// Whether a response occupies memory and has made no progress for the duration `most`: either
+    /// its endpoint connection was released for that, or the response is complete and waits for the
+    /// caller's HTTP/2 flow-control window. Other incomplete responses are not counted, because
+    /// they may wait for an endpoint.
     fn has_stuck_response(&self, now: Instant, most: Duration) -> bool {
         let released = self
             .watched_responses()
@@ -376,7 +396,8 @@ impl ConnectionTimer {
         self.flooded.load(Relaxed)
     }
 
-    /// Whether the connection waits for its first request, or for the rest of a head that has begun.
+    /// Whether the connection waits for its first request, or for the rest of a head that has
+    /// begun.
     pub(crate) fn awaits_head(&self) -> bool {
         self.active.load(Relaxed) == 0
             && (self.in_head.load(Relaxed) || self.completed_requests() == 0)
@@ -387,8 +408,9 @@ impl ConnectionTimer {
         self.awaits_head() && !self.in_head.load(Relaxed)
     }
 
-    /// Records that the timeout `what` has expired on this connection. Returns true if it is the timeout of a partly received request head,
-    /// in which case the caller is told why the connection ends.
+    /// Records that the timeout `what` has expired on this connection. Returns true if it is the
+    /// timeout of a partly received request head, in which case the caller is told why the
+    /// connection ends.
     pub(crate) fn expire(&self, what: ConnectionTimeout) -> bool {
         self.expired.store(what as u8 + 1, Relaxed);
         what == ConnectionTimeout::Head && self.in_head.load(Relaxed)
@@ -402,7 +424,8 @@ impl ConnectionTimer {
         self.expired.load(Relaxed) == ConnectionTimeout::Write as u8 + 1
     }
 
-    /// Overrides the listener's `write_stall` for the rest of the connection, because its responses share one socket.
+    /// Overrides the listener's `write_stall` for the rest of the connection, because its responses
+    /// share one socket.
     pub(crate) fn set_write_stall(&self, timeout: Duration) {
         self.write_stall.store(
             u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX),
@@ -439,13 +462,15 @@ impl ConnectionTimer {
         self.in_head.load(Relaxed)
     }
 
-    /// Restarts the connection's timer, even if it has expired, so that there is time to send an error response.
+    /// Restarts the connection's timer, even if it has expired, so that there is time to send an
+    /// error response.
     pub(crate) fn restart_for_rejection(&self) {
         self.expired.store(0, Relaxed);
         self.since.store(self.nanos(self.world.now()), Relaxed);
     }
 
-    /// Checks the connection's timeouts. Returns the one that has expired, or else the time at which to check again.
+    /// Checks the connection's timeouts. Returns the one that has expired, or else the time at
+    /// which to check again.
     pub(crate) fn check(&self, bounds: &ListenerBounds, stall: &mut ResponseStall) -> TimerCheck {
         let now = self.world.now();
         if self.has_stuck_response(now, PAUSED_RESPONSE_FACTOR * self.write_stall(bounds)) {
@@ -467,7 +492,8 @@ impl ConnectionTimer {
         }
     }
 
-    /// Whether all responses on the connection wait for the caller to read, and none has made progress for the `write_stall` timeout.
+    /// Whether all responses on the connection wait for the caller to read, and none has made
+    /// progress for the `write_stall` timeout.
     fn is_stalled(&self, now: Instant, bounds: &ListenerBounds, stall: &mut ResponseStall) -> bool {
         let moved = self.released_pieces.load(Relaxed);
         let held = self.held_responses.load(Relaxed);
@@ -478,7 +504,8 @@ impl ConnectionTimer {
         now.saturating_duration_since(since) >= self.write_stall(bounds)
     }
 
-    /// Returns the connection's next deadline if it is before `armed`, the one that its timer is set to.
+    /// Returns the connection's next deadline if it is before `armed`, the one that its timer is
+    /// set to.
     pub(crate) fn earlier_deadline(
         &self,
         bounds: &ListenerBounds,
@@ -514,7 +541,8 @@ impl ConnectionTimer {
             return None;
         }
         let since = self.at(self.since.load(Relaxed));
-        // Before its first request, a connection has only the time for a head, not the longer keep-alive time.
+        // Before its first request, a connection has only the time for a head, not the longer
+        // keep-alive time.
         if self.in_head.load(Relaxed) || self.completed_requests() == 0 {
             return Some((since + bounds.head_timeout, ConnectionTimeout::Head));
         }
@@ -539,8 +567,9 @@ impl TrailerCheck for ConnectionTimer {
     }
 }
 
-/// Whether a timer has fired. This works even if the task has used up its tokio budget: otherwise tokio would report the timer only at the
-/// next poll, and a task that uses up its budget each time would never see it.
+/// Whether a timer has fired. This works even if the task has used up its tokio budget: otherwise
+/// tokio would report the timer only at the next poll, and a task that uses up its budget each time
+/// would never see it.
 pub(crate) fn has_fired(timer: Pin<&mut Sleep>, cx: &mut Context<'_>) -> bool {
     pin!(unconstrained(timer)).poll(cx).is_ready()
 }

@@ -1,5 +1,6 @@
-//! The state of one request, from the arrival of its head to the end of its response. `report` holds the data for logs and metrics,
-//! [`Attempts`] tracks the upstream attempts, and `admission` implements the side effects of admitting the request.
+//! The state of one request, from the arrival of its head to the end of its response. `report`
+//! holds the data for logs and metrics, [`Attempts`] tracks the upstream attempts, and `admission`
+//! implements the side effects of admitting the request.
 
 mod admission;
 mod report;
@@ -39,18 +40,23 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-/// The state of one request. The request is reported exactly once, when this is dropped, even if the caller closes its connection.
+/// The state of one request. The request is reported exactly once, when this is dropped, even if
+/// the caller closes its connection.
 pub struct RequestContext {
     pub(crate) connection: Arc<ConnectionContext>,
-    /// The configuration snapshot that serves the whole request, so that a reload never changes the rules half-way.
+    /// The configuration snapshot that serves the whole request, so that a reload never changes the
+    /// rules half-way.
     pub(crate) snapshot: RequestSnapshot,
     pub report: RequestReport,
     pub(crate) attempts: Attempts,
-    /// The cost still to be charged. `None` unless the request was admitted to a route whose responses report their cost.
+    /// The cost still to be charged. `None` unless the request was admitted to a route whose
+    /// responses report their cost.
     pub(super) cost: Option<Box<PendingCost>>,
-    /// The cached responses that this modifying request has to purge. `None` once they are purged, and if there are none.
+    /// The cached responses that this modifying request has to purge. `None` once they are purged,
+    /// and if there are none.
     pub(super) write: Option<Box<Write>>,
-    /// The request's entry in the traffic sample by which configuration drafts are judged. `None` if it is not sampled.
+    /// The request's entry in the traffic sample by which configuration drafts are judged. `None`
+    /// if it is not sampled.
     pub(super) sampled: Option<Box<Sampled>>,
     /// Where interim responses go, if the caller accepts any.
     pub(super) interims: Option<Arc<InterimResponses>>,
@@ -63,11 +69,13 @@ pub struct RequestContext {
     /// All providers that have accepted the caller, on a route with a cache or a queue.
     pub(super) accepted_callers: Box<[AcceptedCaller]>,
     pub(super) caller_tokens: Option<Arc<CallerTokens>>,
-    /// Edits to the response headers that an external service or the browser login has asked for, such as a renewed cookie.
+    /// Edits to the response headers that an external service or the browser login has asked for,
+    /// such as a renewed cookie.
     pub(crate) service_edits: Vec<HeaderEdit>,
     /// Whether the caller has more to send of a body that is not read.
     pub(crate) has_unread_body: bool,
-    /// Whether the caller has sent so many wrong API keys or passwords that its response is delayed, to slow down guessing.
+    /// Whether the caller has sent so many wrong API keys or passwords that its response is
+    /// delayed, to slow down guessing.
     pub(crate) is_guessing: bool,
 }
 
@@ -81,7 +89,8 @@ impl RequestContext {
         connection.listener.metrics.active_requests.add(1);
         let snapshot = connection.environment.snapshot.load_for_request();
         let is_grpc = is_grpc(request.version, &request.method, &request.headers);
-        // With the memory at hand, and no call after the report that may unwind, the fields are written into it and not copied there.
+        // With the memory at hand, and no call after the report that may unwind, the fields are
+        // written into it and not copied there.
         Box::write(
             Box::new_uninit(),
             Self {
@@ -133,7 +142,8 @@ impl RequestContext {
         &self.report.request_id
     }
 
-    /// Tells operators why a login has failed, or a session was not refreshed. Part of the text may be the issuer's or the caller's.
+    /// Tells operators why a login has failed, or a session was not refreshed. Part of the text may
+    /// be the issuer's or the caller's.
     pub(super) fn note_login(&mut self, why: String) {
         self.report.rules.get_or_insert_default().login = Some(
             why.chars()
@@ -207,7 +217,8 @@ impl RequestContext {
         );
     }
 
-    /// Copies what is kept of the request's head, so that a long response does not keep the buffer into which that was read.
+    /// Copies what is kept of the request's head, so that a long response does not keep the buffer
+    /// into which that was read.
     pub(crate) fn release_read_buffer(&mut self) {
         let report = &mut self.report;
         self.page_origin = None;
@@ -235,7 +246,8 @@ impl RequestContext {
                 .is_some_and(|upload| !upload.is_complete())
     }
 
-    /// Ends the request when its response has ended, and records the error that broke the response off, if any.
+    /// Ends the request when its response has ended, and records the error that broke the response
+    /// off, if any.
     pub(crate) fn finish(mut self: Box<Self>, error: Option<&ResponseError>) {
         if let Some(error) = error {
             self.report.error_code = Some(rejection::response_error_code(error));
@@ -249,8 +261,9 @@ impl RequestContext {
         // Dropping `self` reports the request.
     }
 
-    /// Records that the caller's connection or stream has ended before the response. Callers end a response without a length by
-    /// disconnecting, so that is an error only if it `lacks_declared_bytes`.
+    /// Records that the caller's connection or stream has ended before the response. Callers end a
+    /// response without a length by disconnecting, so that is an error only if it
+    /// `lacks_declared_bytes`.
     #[cold]
     pub(crate) fn note_cut(&mut self, lacks_declared_bytes: bool) {
         match self.connection.response_cut() {

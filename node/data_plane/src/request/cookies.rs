@@ -59,8 +59,8 @@ fn pairs(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
         .map(<[u8]>::trim_ascii)
 }
 
-/// Splits a `Cookie` line at semicolons, faster than `split`, which looks at one byte at a time. Browsers send kilobytes of cookies with
-/// every request.
+/// Splits a `Cookie` line at semicolons, faster than `split`, which looks at one byte at a time.
+/// Browsers send kilobytes of cookies with every request.
 fn between_semicolons(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut start = 0;
     memchr::memchr_iter(b';', line)
@@ -76,8 +76,8 @@ fn split(pair: &[u8]) -> Option<(&[u8], &[u8])> {
     ))
 }
 
-/// Decodes a cookie's value as many endpoints do: without quotes and unescaped. Otherwise one session could be written in many ways, each
-/// with a bucket of its own.
+/// Decodes a cookie's value as many endpoints do: without quotes and unescaped. Otherwise one
+/// session could be written in many ways, each with a bucket of its own.
 pub(super) fn decoded_cookie(value: &[u8]) -> Cow<'_, [u8]> {
     let unquoted = value
         .strip_prefix(b"\"")

@@ -83,7 +83,8 @@ impl RequestEnvironment {
         self.snapshot.load().is_trusted(address)
     }
 
-    /// Counts a request that was refused before it could be read, and logs it unless there were many like it.
+    /// Counts a request that was refused before it could be read, and logs it unless there were
+    /// many like it.
     pub(crate) fn log_unread(
         &self,
         client_ip: IpAddr,
@@ -111,8 +112,8 @@ impl RequestEnvironment {
         }
     }
 
-    /// Logs the counts of unparsable requests that got no log line of their own: the counts whose logging period is over, or with `all`
-    /// every count.
+    /// Logs the counts of unparsable requests that got no log line of their own: the counts whose
+    /// logging period is over, or with `all` every count.
     pub fn log_unread_counts(&self, all: bool) {
         let snapshot = self.snapshot.load();
         for (client_ip, cause, count) in self
@@ -134,7 +135,8 @@ impl RequestEnvironment {
         }
     }
 
-    /// Asks the cache that the region's nodes share for a response that this node lacks. Asks a second time if the first attempt fails.
+    /// Asks the cache that the region's nodes share for a response that this node lacks. Asks a
+    /// second time if the first attempt fails.
     pub(crate) async fn ask_region(&self, question: TierQuestion) -> TierAnswer {
         let until = self.world.now() + question.fetch_time;
         match self.ask_tier(question).await {

@@ -1,4 +1,5 @@
-//! Records a connection that fails before a request could be read, for `shoal status` and `shoal requests --listener`.
+//! Records a connection that fails before a request could be read, for `shoal status` and
+//! `shoal requests --listener`.
 
 use super::environment::RequestEnvironment;
 use crate::{

@@ -1,4 +1,5 @@
-//! Finalises the headers of a response, whether it comes from an endpoint, the cache or shoal itself.
+//! Finalises the headers of a response, whether it comes from an endpoint, the cache or shoal
+//! itself.
 
 pub(super) mod compression;
 pub(super) mod error_pages;
@@ -27,8 +28,8 @@ use crate::{
 };
 use http::{Response, request::Parts};
 
-/// Adapts an endpoint's response, also a cached one, for the caller: rewrites its links and cookies, and replaces an error body if the
-/// route has a page for that error.
+/// Adapts an endpoint's response, also a cached one, for the caller: rewrites its links and
+/// cookies, and replaces an error body if the route has a page for that error.
 #[inline(always)]
 pub(super) fn adapt_response(
     response: &mut Response<ResponseBody>,
@@ -96,7 +97,8 @@ fn adapt(
     }
 }
 
-/// Adds the route's rate limit headers to a response, applies the route's edits, and marks a personal response as private.
+/// Adds the route's rate limit headers to a response, applies the route's edits, and marks a
+/// personal response as private.
 #[inline(always)]
 pub(super) fn edit_response(
     response: &mut Response<ResponseBody>,
@@ -161,8 +163,8 @@ pub(super) fn rejection_response(
     own_answer(response, context)
 }
 
-/// Adds the headers that every response of the route has, also a rejection: those that an external service has asked for, CORS, and the
-/// state of the API version.
+/// Adds the headers that every response of the route has, also a rejection: those that an external
+/// service has asked for, CORS, and the state of the API version.
 #[inline(always)]
 pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut RequestContext) {
     if !context.service_edits.is_empty() {
@@ -192,7 +194,8 @@ pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut
     }
 }
 
-/// Completes a response that shoal itself has made: adds the request id, and applies the route's header edits that have `always`.
+/// Completes a response that shoal itself has made: adds the request id, and applies the route's
+/// header edits that have `always`.
 pub(super) fn own_answer(
     mut response: Response<ResponseBody>,
     context: &RequestContext,

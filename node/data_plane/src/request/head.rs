@@ -1,4 +1,5 @@
-//! Validates a request's line and headers, determines the caller's address, and normalises the path.
+//! Validates a request's line and headers, determines the caller's address, and normalises the
+//! path.
 
 use crate::{
     cache::outcome::CacheResult,
@@ -27,10 +28,11 @@ use config::{ListenerConfig, Route, RoutingRequest, RoutingTable};
 use http::{HeaderMap, HeaderName, Method, Uri, request::Parts};
 use std::borrow::Cow;
 
-/// What is known of an incoming request in addition to its head: its target, body length and connection, and the configuration that serves
-/// it.
+/// What is known of an incoming request in addition to its head: its target, body length and
+/// connection, and the configuration that serves it.
 pub struct Arrival<'a, 's> {
-    /// The request's URI. It is kept apart from the head, because values that borrow from it outlive the head.
+    /// The request's URI. It is kept apart from the head, because values that borrow from it
+    /// outlive the head.
     pub uri: &'a Uri,
     pub declared_length: Option<u64>,
     pub connection: ConnectionInfo<'a>,
@@ -45,26 +47,31 @@ pub struct CheckedRequest<'a> {
     pub(super) port: u16,
     pub path: NormalPath<'a>,
     pub(crate) query: Cow<'a, str>,
-    /// Whether a credential was removed from the query. Endpoints then do not get the query's original bytes, which still contain it.
+    /// Whether a credential was removed from the query. Endpoints then do not get the query's
+    /// original bytes, which still contain it.
     pub is_key_removed: bool,
-    /// Whether the forwarded headers, which say where the request comes from, are in its header map. Otherwise they are among the
-    /// `AddedHeaders`.
+    /// Whether the forwarded headers, which say where the request comes from, are in its header
+    /// map. Otherwise they are among the `AddedHeaders`.
     pub is_origin_written: bool,
-    /// The caller's headers, cookies and parameters that the route's placeholders or expressions read. `None` if they read none.
+    /// The caller's headers, cookies and parameters that the route's placeholders or expressions
+    /// read. `None` if they read none.
     pub(super) sent: Option<Box<SentValues>>,
-    /// The parts of the request head, if any, that only a `transparent` route (one that passes requests on as sent) accepts.
+    /// The parts of the request head, if any, that only a `transparent` route (one that passes
+    /// requests on as sent) accepts.
     pub(super) set_aside: MaybeSetAside,
-    /// The path as the caller has sent it. `None` unless the route is transparent, and endpoints may read the path in several ways.
+    /// The path as the caller has sent it. `None` unless the route is transparent, and endpoints
+    /// may read the path in several ways.
     pub(super) sent_path: Option<Box<SentPath>>,
     pub(super) evaluated: Option<Box<Evaluated>>,
     pub(super) login_cookies: Option<Box<LoginCookies>>,
-    /// What the cache did with the request. Known once there is a response, on a route with a cache.
+    /// What the cache did with the request. Known once there is a response, on a route with a
+    /// cache.
     pub(super) cache_result: Option<CacheResult>,
 }
 
 impl CheckedRequest<'_> {
-    /// Writes the forwarded headers, which say where the request comes from, into `headers` for steps that read them before the endpoint
-    /// does.
+    /// Writes the forwarded headers, which say where the request comes from, into `headers` for
+    /// steps that read them before the endpoint does.
     pub(crate) fn write_origin(&mut self, headers: &mut HeaderMap) {
         if !std::mem::replace(&mut self.is_origin_written, true) {
             self.origin
@@ -72,7 +79,8 @@ impl CheckedRequest<'_> {
         }
     }
 
-    /// Whether the endpoint gets the path as the caller has spelled it, instead of its normalised form.
+    /// Whether the endpoint gets the path as the caller has spelled it, instead of its normalised
+    /// form.
     pub fn sends_path_as_sent(&self) -> bool {
         self.sent_path
             .as_ref()
@@ -130,7 +138,8 @@ impl CheckedRequest<'_> {
     }
 }
 
-/// Checks the head of a request, and removes the headers that only shoal or a trusted proxy may set.
+/// Checks the head of a request, and removes the headers that only shoal or a trusted proxy may
+/// set.
 #[inline(always)]
 pub(super) fn check<'a>(
     parts: &mut Parts,
@@ -159,7 +168,8 @@ pub(super) fn check<'a>(
             &node.trusted_proxies,
         );
     }
-    // Routes, limits and balancers read headers, so untrusted ones are removed before anything is decided.
+    // Routes, limits and balancers read headers, so untrusted ones are removed before anything is
+    // decided.
     if head.has_underscores() {
         transparency::take_underscored(&mut parts.headers, underscores, &mut set_aside);
     }
@@ -209,7 +219,8 @@ pub(super) fn check<'a>(
     if hooks.is_certificate_revoked() {
         return Err(Rejection::revoked_certificate());
     }
-    // A trusted proxy shares its connections among callers, so its TLS server name is not that of the request's host.
+    // A trusted proxy shares its connections among callers, so its TLS server name is not that of
+    // the request's host.
     if !checked.origin.is_from_trusted_proxy() {
         connection.check_host(&checked.head)?;
     }

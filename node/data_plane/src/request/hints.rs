@@ -1,5 +1,5 @@
-//! Builds troubleshooting hints, which name the setting that would have let a request pass. Hints are shown only to operators: in
-//! `shoal requests`, `shoal explain` and the logs.
+//! Builds troubleshooting hints, which name the setting that would have let a request pass. Hints
+//! are shown only to operators: in `shoal requests`, `shoal explain` and the logs.
 
 use crate::{
     bodies::fault::BodyFault,
@@ -23,7 +23,8 @@ fn hint(topic: &'static str, text: impl Into<String>) -> Hint {
     }
 }
 
-/// Builds the hint for a setting whose default `transparent` changes. `route` is `None` if the request was refused before it had one.
+/// Builds the hint for a setting whose default `transparent` changes. `route` is `None` if the
+/// request was refused before it had one.
 fn or_transparent(topic: &'static str, text: &str, route: Option<&Route>) -> Hint {
     let is_possible = route.is_none_or(|route| !route.transparent && route.enqueue.is_none());
     hint(
@@ -36,8 +37,9 @@ fn or_transparent(topic: &'static str, text: &str, route: Option<&Route>) -> Hin
     )
 }
 
-/// Returns the hint that tells operators which setting would have avoided a rejection. `None` if no limit or default has caused it, and for
-/// rejections by access rules, which have log notes of their own.
+/// Returns the hint that tells operators which setting would have avoided a rejection. `None` if no
+/// limit or default has caused it, and for rejections by access rules, which have log notes of
+/// their own.
 #[cold]
 pub fn of_rejection(
     why: &Rejection,
@@ -188,8 +190,8 @@ pub fn of_rejection(
     })
 }
 
-/// Formats a listener's size limit for request heads and, if it differs, the limit for `transparent` routes. Both are named because a head
-/// is refused before its route is known.
+/// Formats a listener's size limit for request heads and, if it differs, the limit for
+/// `transparent` routes. Both are named because a head is refused before its route is known.
 fn limit_before_routing(listener: &ListenerConfig, of: fn(&ListenerBounds) -> ByteSize) -> String {
     let [strict, transparent] = [&listener.bounds, &listener.transparent.bounds].map(of);
     if strict == transparent {
@@ -211,8 +213,8 @@ fn of_large_body(route: &Route) -> Option<Hint> {
     })
 }
 
-/// Returns the troubleshooting hint to raise `deadlines.total` after a request has timed out. The cause may also have been the deadline of
-/// a gRPC call.
+/// Returns the troubleshooting hint to raise `deadlines.total` after a request has timed out. The
+/// cause may also have been the deadline of a gRPC call.
 fn of_total(route: &Route) -> Option<Hint> {
     let total = route
         .services()
@@ -320,7 +322,8 @@ pub(super) fn of_cut(
     }
 }
 
-/// Returns a hint if a request that has not been sent is a gRPC call that its endpoint would get by HTTP/1.1.
+/// Returns a hint if a request that has not been sent is a gRPC call that its endpoint would get by
+/// HTTP/1.1.
 pub fn of_call(headers: &HeaderMap, endpoint: &ConnectTarget) -> Option<Hint> {
     let is_http1 = endpoint.protocol == EndpointProtocol::H1
         || endpoint.protocol == EndpointProtocol::Auto && !endpoint.tls;

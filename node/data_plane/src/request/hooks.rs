@@ -1,5 +1,6 @@
-//! The hooks through which [`admit`](crate::request::admit) gets outside state and reports its steps. For real requests the hooks have effects; for
-//! `explain` and `diff --impact` they only record the steps.
+//! The hooks through which [`admit`](crate::request::admit) gets outside state and reports its
+//! steps. For real requests the hooks have effects; for `explain` and `diff --impact` they only
+//! record the steps.
 
 use crate::{
     cache::key::KeyWriter,
@@ -50,8 +51,8 @@ use std::{
     reason = "each task knows the type of its hooks, and so whether their futures are `Send`"
 )]
 pub trait AdmitHooks {
-    /// Reports that the request head has been checked. Called again if the route keeps repeated slashes, and the path is therefore replaced
-    /// by the form that has them.
+    /// Reports that the request head has been checked. Called again if the route keeps repeated
+    /// slashes, and the path is therefore replaced by the form that has them.
     fn head_checked(&mut self, checked: &CheckedRequest<'_>);
 
     fn find_route<'t>(
@@ -60,18 +61,19 @@ pub trait AdmitHooks {
         ask: &RoutingRequest<'_>,
     ) -> Option<&'t Arc<Route>>;
 
-    /// Reports the route that has matched. Called again for the route of the version that the request gets.
+    /// Reports the route that has matched. Called again for the route of the version that the
+    /// request gets.
     fn route_found(&mut self, live: &Arc<LiveRoute>, headers: &HeaderMap);
 
-    /// Reports that the route is `transparent` (it passes requests on as sent), so the caller's request id and the listener's limits for
-    /// such routes apply.
+    /// Reports that the route is `transparent` (it passes requests on as sent), so the caller's
+    /// request id and the listener's limits for such routes apply.
     fn route_is_transparent(&mut self, _headers: &HeaderMap) {}
 
     /// Reports that the request goes on without a header that its caller may rely on.
     fn something_dropped(&mut self, _hint: Hint) {}
 
-    /// Offers the request to the sample of recent traffic after routing, while the head still has its credentials. Called once, unless the
-    /// request has ended before.
+    /// Offers the request to the sample of recent traffic after routing, while the head still has
+    /// its credentials. Called once, unless the request has ended before.
     #[inline(always)]
     fn offer_to_sample<'r>(
         &mut self,
@@ -80,7 +82,8 @@ pub trait AdmitHooks {
     ) {
     }
 
-    /// Returns a provider's recorded answer for a sampled request, whose credential is gone. With `None` the provider is asked.
+    /// Returns a provider's recorded answer for a sampled request, whose credential is gone. With
+    /// `None` the provider is asked.
     #[inline(always)]
     fn recorded_answer(&mut self, _provider: &LiveProvider) -> Option<ProviderAnswer> {
         None
@@ -93,8 +96,8 @@ pub trait AdmitHooks {
         None
     }
 
-    /// Reads the whole request body, and leaves it in `body` for the next reader. `None` if the body is not available, as when a sampled
-    /// request is replayed.
+    /// Reads the whole request body, and leaves it in `body` for the next reader. `None` if the
+    /// body is not available, as when a sampled request is replayed.
     async fn whole_body(
         &mut self,
         _body: &mut IncomingBody,
@@ -103,7 +106,8 @@ pub trait AdmitHooks {
         Ok(None)
     }
 
-    /// Runs CPU work whose time grows with the size of the body, so that an implementation can move it to another thread.
+    /// Runs CPU work whose time grows with the size of the body, so that an implementation can move
+    /// it to another thread.
     async fn work_on_body<T: Send + 'static>(
         &mut self,
         body: Bytes,
@@ -130,19 +134,20 @@ pub trait AdmitHooks {
     /// Verifies an API key.
     fn authenticate_key(&self, shown: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey>;
 
-    /// Checks whether a login's password may be verified now. `Err` is how long the caller has to wait because of earlier wrong passwords
-    /// for the same user name.
+    /// Checks whether a login's password may be verified now. `Err` is how long the caller has to
+    /// wait because of earlier wrong passwords for the same user name.
     fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration>;
 
-    /// Reports whether a password that was checked against cached results, without slow hashing, is right.
+    /// Reports whether a password that was checked against cached results, without slow hashing, is
+    /// right.
     fn login_checked(&self, _login: &LoginAttempt, _is_right: bool) {}
 
-    /// Reports that the caller has shown a credential of this identity. `is_refused` if the credential was revoked, has expired or is
-    /// disabled.
+    /// Reports that the caller has shown a credential of this identity. `is_refused` if the
+    /// credential was revoked, has expired or is disabled.
     fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool);
 
-    /// Reports that the caller has shown a valid API key that does not allow this request. `is_misplaced` if that is because of the
-    /// caller's address.
+    /// Reports that the caller has shown a valid API key that does not allow this request.
+    /// `is_misplaced` if that is because of the caller's address.
     fn key_denied(&mut self, identity: &Arc<Identity>, _is_misplaced: bool) {
         self.caller_identified(identity, false);
     }
@@ -160,10 +165,12 @@ pub trait AdmitHooks {
         None
     }
 
-    /// Returns for how long the node has been cut off from another region, or from half of its own. Keys may have been revoked there.
+    /// Returns for how long the node has been cut off from another region, or from half of its own.
+    /// Keys may have been revoked there.
     fn region_silence(&self) -> Duration;
 
-    /// Whether the node still waits for the records of its cluster, such as API keys and revocations.
+    /// Whether the node still waits for the records of its cluster, such as API keys and
+    /// revocations.
     fn lacks_records(&self) -> bool {
         false
     }
@@ -177,7 +184,8 @@ pub trait AdmitHooks {
     ) {
     }
 
-    /// Reports the provider whose refusal of a credential the caller is told, unless a later one is reported or accepts the caller.
+    /// Reports the provider whose refusal of a credential the caller is told, unless a later one is
+    /// reported or accepts the caller.
     fn credential_refused(&mut self, _provider: &LiveProvider, _why: Cow<'static, str>) {}
 
     /// Reports that a provider has accepted the caller as this identity.
@@ -194,8 +202,8 @@ pub trait AdmitHooks {
     ) {
     }
 
-    /// Reports that an authentication provider cannot decide without waiting. `why` is the reason why a token is not accepted with the
-    /// issuer's keys at hand.
+    /// Reports that an authentication provider cannot decide without waiting. `why` is the reason
+    /// why a token is not accepted with the issuer's keys at hand.
     fn provider_waits(&mut self, _provider: &LiveProvider, _why: Option<&TokenRefusal>) {}
 
     /// Refuses the request if the node itself is too overloaded for one of this importance.
@@ -203,7 +211,8 @@ pub trait AdmitHooks {
         Ok(())
     }
 
-    /// Asks the authentication providers that have to wait: for an issuer's keys, a slow hash, the body or an external service.
+    /// Asks the authentication providers that have to wait: for an issuer's keys, a slow hash, the
+    /// body or an external service.
     async fn ask_providers(
         &mut self,
         pending: PendingIdentity,
@@ -212,13 +221,15 @@ pub trait AdmitHooks {
         body: &mut IncomingBody,
     ) -> Result<Option<Arc<Identity>>, Rejection>;
 
-    /// Whether all values that a route's CEL condition reads are known for the request. If not, the condition counts as true.
+    /// Whether all values that a route's CEL condition reads are known for the request. If not, the
+    /// condition counts as true.
     #[inline(always)]
     fn can_evaluate(&mut self, _condition: &Arc<Expression>) -> bool {
         true
     }
 
-    /// Reports the result of an expression: whether the condition holds or the value exists, or else why the expression has failed.
+    /// Reports the result of an expression: whether the condition holds or the value exists, or
+    /// else why the expression has failed.
     fn expression_evaluated(
         &mut self,
         expression: &Arc<Expression>,
@@ -226,12 +237,14 @@ pub trait AdmitHooks {
         result: Result<bool, &str>,
     );
 
-    /// Returns the time at which the health and the pauses of services are read. With `None`, all services count as usable.
+    /// Returns the time at which the health and the pauses of services are read. With `None`, all
+    /// services count as usable.
     fn time_for_health(&self) -> Option<Instant> {
         None
     }
 
-    /// Returns the secret with which cookies and sessions name their endpoint. `None` where no node runs, or their values are not known.
+    /// Returns the secret with which cookies and sessions name their endpoint. `None` where no node
+    /// runs, or their values are not known.
     fn cookie_secret(&self) -> Option<KeyWriter> {
         None
     }
@@ -241,7 +254,8 @@ pub trait AdmitHooks {
         false
     }
 
-    /// Decides whether a service with `overload` protection has capacity for the request. `caller` is a hash that identifies the caller.
+    /// Decides whether a service with `overload` protection has capacity for the request. `caller`
+    /// is a hash that identifies the caller.
     fn ask_service_load(
         &mut self,
         service: &LiveService,
@@ -249,7 +263,8 @@ pub trait AdmitHooks {
         caller: u64,
     ) -> Verdict;
 
-    /// Reports that a service has no room for the request. The request goes on unless `is_enforced`.
+    /// Reports that a service has no room for the request. The request goes on unless
+    /// `is_enforced`.
     fn overload_refused(
         &mut self,
         _service: &Arc<LiveService>,
@@ -264,10 +279,12 @@ pub trait AdmitHooks {
     /// Charges a request to its rate limits. `None` where another node or a store has to decide.
     fn take_from_limits(&mut self, takes: &[LimitCheck<'_>]) -> Option<Decision>;
 
-    /// Returns what these rate limits would decide now, without charging them. `None` where another node or a store has to decide.
+    /// Returns what these rate limits would decide now, without charging them. `None` where another
+    /// node or a store has to decide.
     fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision>;
 
-    /// Asks another node or a store to decide the limits that [`AdmitHooks::take_from_limits`] could not decide locally.
+    /// Asks another node or a store to decide the limits that [`AdmitHooks::take_from_limits`]
+    /// could not decide locally.
     async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection>;
 
     /// Reports that a limit has refused the request, which has these values for the limit's key.

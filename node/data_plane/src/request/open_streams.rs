@@ -1,7 +1,8 @@
 //! Tracks the open streams of an HTTP/2 connection by its frames.
 //!
-//! The codec accepts a whole response and buffers it until the caller opens its flow-control window, without reporting the wait. This
-//! module finds streams on which nothing has been sent for a long time, because their responses occupy memory.
+//! The codec accepts a whole response and buffers it until the caller opens its flow-control
+//! window, without reporting the wait. This module finds streams on which nothing has been sent for
+//! a long time, because their responses occupy memory.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,8 @@ pub struct OpenStreams {
     open: Vec<OpenStream>,
     /// Streams with trailers that make their request malformed.
     malformed: Vec<u32>,
-    /// The number of streams that were reset without a response since the last call of `take_refused`.
+    /// The number of streams that were reset without a response since the last call of
+    /// `take_refused`.
     refused: usize,
 }
 
@@ -47,7 +49,8 @@ impl OpenStreams {
         }
     }
 
-    /// Called when we have reset a stream. If it had no response, the codec has refused the request: it was malformed, or one too many.
+    /// Called when we have reset a stream. If it had no response, the codec has refused the
+    /// request: it was malformed, or one too many.
     pub fn stream_reset(&mut self, number: u32) {
         let lacks_response = self
             .open
@@ -84,8 +87,8 @@ impl OpenStreams {
         }
     }
 
-    /// Returns the number of streams that have made no progress for the duration `most`. A stream's time counts from the first call that
-    /// found it without progress.
+    /// Returns the number of streams that have made no progress for the duration `most`. A stream's
+    /// time counts from the first call that found it without progress.
     pub fn count_stalled(&mut self, now: Instant, most: Duration) -> usize {
         let mut stalled = 0;
         for stream in &mut self.open {

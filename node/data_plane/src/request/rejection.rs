@@ -49,7 +49,8 @@ use config::{ErrorCode, Importance};
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use std::{borrow::Cow, time::Duration};
 
-/// Why shoal refuses a request or cannot complete it. Each reason has one status, one code and one title.
+/// Why shoal refuses a request or cannot complete it. Each reason has one status, one code and one
+/// title.
 #[derive(Clone, Debug)]
 pub enum Rejection {
     /// The head is ambiguous, or contains something that no endpoint should receive.
@@ -78,7 +79,8 @@ pub enum Rejection {
     Login(LoginRefusal),
     /// The credential is valid and does not allow this request.
     Forbidden(AccessDenial),
-    /// A valid token does not allow this request; with the value of `WWW-Authenticate` (RFC 6750, section 3.1).
+    /// A valid token does not allow this request; with the value of `WWW-Authenticate` (RFC 6750,
+    /// section 3.1).
     TokenForbidden(AccessDenial, HeaderValue),
     /// A condition of `require` is false, or has failed.
     Condition,
@@ -92,7 +94,8 @@ pub enum Rejection {
     ResponseUnprocessed,
     /// The external authorisation service does not answer.
     ExternalUnavailable,
-    /// The node has had no contact with a region for too long to know whether the credential is still valid.
+    /// The node has had no contact with a region for too long to know whether the credential is
+    /// still valid.
     Stale,
     /// The head took longer than the listener's `head_timeout`.
     HeadTooSlow,
@@ -103,15 +106,18 @@ pub enum Rejection {
     Limited(LimitRejection),
     /// The request has no value for a limit's key, and the limit refuses such requests.
     LimitKey,
-    /// There were too many wrong passwords for the user name. The caller has to wait this long before another password is checked.
+    /// There were too many wrong passwords for the user name. The caller has to wait this long
+    /// before another password is checked.
     LoginThrottled(Duration),
     /// The caller is banned for this much longer.
     Banned(Duration),
-    /// The node is near its memory limit, or its workers are behind. The caller may try again after this time.
+    /// The node is near its memory limit, or its workers are behind. The caller may try again after
+    /// this time.
     NodeOverloaded(Duration),
     /// The node has no configuration from its cluster.
     Unconfigured,
-    /// The node cannot serve the current version of a configuration document that the route belongs to or needs.
+    /// The node cannot serve the current version of a configuration document that the route belongs
+    /// to or needs.
     Closed,
     /// A rule or a backend of an HTTPRoute or GRPCRoute is invalid.
     InvalidRule,
@@ -123,8 +129,8 @@ pub enum Rejection {
     ConnectionsBusy,
     /// The service has its maximum of requests in flight.
     ServiceFull,
-    /// Load shedding refuses the request: the service gets more requests than it can answer in time, and others are more important or have
-    /// their turn.
+    /// Load shedding refuses the request: the service gets more requests than it can answer in
+    /// time, and others are more important or have their turn.
     Overloaded {
         importance: Importance,
         retry_after: Duration,
@@ -159,7 +165,8 @@ pub enum Rejection {
     NoMethods,
     /// The endpoint's response to a gRPC call cannot be translated into the caller's protocol.
     Answer(BadAnswer),
-    /// The OpenAPI document has no operation for the request. The list has the methods that the document has for the path.
+    /// The OpenAPI document has no operation for the request. The list has the methods that the
+    /// document has for the path.
     NoOperation(Vec<Method>),
     /// The request body names none of the API operations or MCP tools that its route defines.
     Operation(OperationRefusal),
@@ -206,7 +213,8 @@ impl Rejection {
         self.shape().title
     }
 
-    /// Returns the text that tells the caller what to do about the rejection. It discloses nothing about the services behind the gateway.
+    /// Returns the text that tells the caller what to do about the rejection. It discloses nothing
+    /// about the services behind the gateway.
     pub fn detail(&self) -> Cow<'static, str> {
         let detail = match self {
             Self::Underscore(name) => {
@@ -344,7 +352,8 @@ impl Rejection {
         }
     }
 
-    /// Whether the connection closes after the response, because the rest of the request cannot be skipped.
+    /// Whether the connection closes after the response, because the rest of the request cannot be
+    /// skipped.
     fn closes_connection(&self) -> bool {
         matches!(
             self,
@@ -375,7 +384,8 @@ impl Rejection {
         }
     }
 
-    /// Builds the response for the rejection: a problem document (RFC 9457), or a trailers-only response for gRPC callers.
+    /// Builds the response for the rejection: a problem document (RFC 9457), or a trailers-only
+    /// response for gRPC callers.
     pub(crate) fn into_response(
         self,
         context: &RequestContext,

@@ -35,8 +35,8 @@ pub struct ResponseBody {
     source: ResponseSource,
     /// The request's context. `None` once the request has been reported.
     context: Option<Box<RequestContext>>,
-    /// Whether the response counts as waiting for its HTTP/2 caller: its head or a frame was handed over, and the connection has not polled
-    /// for the next frame yet.
+    /// Whether the response counts as waiting for its HTTP/2 caller: its head or a frame was handed
+    /// over, and the connection has not polled for the next frame yet.
     is_held: bool,
 }
 
@@ -45,8 +45,8 @@ enum ResponseSource {
     /// shoal's own response message to a gRPC call. `None` once only its status is left to send.
     Message(Option<Bytes>),
     Streamed(StreamedBody),
-    /// A streamed body for an HTTP/2 caller, which may stop reading this response and go on with others. It is shared with the connection's
-    /// task, which can then end it.
+    /// A streamed body for an HTTP/2 caller, which may stop reading this response and go on with
+    /// others. It is shared with the connection's task, which can then end it.
     Shared(Arc<SharedBody>),
     /// Tells hyper the length of a body that is written without it, and never has a frame.
     Taken(Option<u64>),
@@ -124,8 +124,9 @@ impl StreamedBody {
         }
     }
 
-    /// Reports a failure one poll later, so that the frames before it are sent first: the codec discards what it has not written when an
-    /// error comes, and a caller that sees no byte of a response may take the request to be safe to send again.
+    /// Reports a failure one poll later, so that the frames before it are sent first: the codec
+    /// discards what it has not written when an error comes, and a caller that sees no byte of a
+    /// response may take the request to be safe to send again.
     fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -158,7 +159,8 @@ impl StreamedBody {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
-        // Checked before the frames, because an endpoint that always has one ready would never be late.
+        // Checked before the frames, because an endpoint that always has one ready would never be
+        // late.
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(cx).is_ready()
         {
@@ -189,7 +191,8 @@ impl StreamedBody {
             let fresh = tokio::time::sleep(self.idle_max).deadline();
             idle.as_mut().reset(fresh);
         }
-        // `has_fired` also works where the task's cooperative budget is used up by an endpoint that sends empty frames.
+        // `has_fired` also works where the task's cooperative budget is used up by an endpoint that
+        // sends empty frames.
         if !has_fired(idle.as_mut(), cx) {
             return Poll::Pending;
         }
@@ -213,7 +216,8 @@ impl ResponseBody {
         body
     }
 
-    /// Creates a response body that streams from an endpoint. If it is empty, the endpoint's connection is released at once.
+    /// Creates a response body that streams from an endpoint. If it is empty, the endpoint's
+    /// connection is released at once.
     pub(crate) fn streamed(mut streamed: StreamedBody) -> Self {
         if streamed.upstream_body.is_end_stream() {
             streamed.upstream_body.release();
@@ -351,8 +355,9 @@ impl ResponseBody {
         }
     }
 
-    /// Ends the request if its deadline has passed, and returns whether it has. Otherwise the task is woken at the deadline. This is for a
-    /// body that is not polled while its data waits for the caller's HTTP/2 flow-control window.
+    /// Ends the request if its deadline has passed, and returns whether it has. Otherwise the task
+    /// is woken at the deadline. This is for a body that is not polled while its data waits for the
+    /// caller's HTTP/2 flow-control window.
     pub(crate) fn end_if_late(&mut self, cx: &mut Context<'_>) -> bool {
         let is_late = self.context.is_some()
             && matches!(&self.source, ResponseSource::Shared(shared) if shared.is_late(cx));
@@ -389,7 +394,8 @@ impl ResponseBody {
         }
     }
 
-    /// Every frame of a response passes this function on its way to the caller, and then its end (`None`), whatever the source.
+    /// Every frame of a response passes this function on its way to the caller, and then its end
+    /// (`None`), whatever the source.
     fn record(
         &mut self,
         frame: Option<Result<Frame<Bytes>, ResponseError>>,
@@ -427,8 +433,9 @@ impl ResponseBody {
 }
 
 impl ResponseSource {
-    /// Moves an endpoint's response body into memory if all of it has arrived with the head, as most do. The connection is then
-    /// released, and the response need not be watched for a caller that stops reading.
+    /// Moves an endpoint's response body into memory if all of it has arrived with the head, as
+    /// most do. The connection is then released, and the response need not be watched for a caller
+    /// that stops reading.
     #[inline]
     fn take_if_arrived(&mut self) {
         let Self::Streamed(StreamedBody { upstream_body, .. }) = self else {
@@ -515,7 +522,8 @@ impl Body for ResponseBody {
         Poll::Ready(body.record(frame))
     }
 
-    /// Whether the body has ended. The HTTP codecs call this several times for each response, so a body in memory is handled inline.
+    /// Whether the body has ended. The HTTP codecs call this several times for each response, so a
+    /// body in memory is handled inline.
     #[inline]
     fn is_end_stream(&self) -> bool {
         if let ResponseSource::Whole(body) = &self.source {

@@ -1,8 +1,10 @@
-//! Copies a request, without its secrets, into the traffic sample that is replayed to assess a proposed configuration.
+//! Copies a request, without its secrets, into the traffic sample that is replayed to assess a
+//! proposed configuration.
 //!
-//! The copy is made after routing and before credentials are removed from the request. For a secret, the sample keeps only its name and the
-//! decisions based on it: each authentication provider's result, and whether the routes' match conditions on it were met. For a body, it
-//! keeps only the structure.
+//! The copy is made after routing and before credentials are removed from the request. For a
+//! secret, the sample keeps only its name and the decisions based on it: each authentication
+//! provider's result, and whether the routes' match conditions on it were met. For a body, it keeps
+//! only the structure.
 
 use crate::{
     bodies::{content_head::ContentHead, copy::BodyCopy, shape},
@@ -31,7 +33,8 @@ use std::sync::{Arc, OnceLock};
 /// The longest header value that the request sample keeps, in bytes.
 const VALUE_MAX: usize = 1_024;
 
-/// The most routes for which a sampled request records whether their conditions on a secret were met.
+/// The most routes for which a sampled request records whether their conditions on a secret were
+/// met.
 const HIDDEN_MATCHES_MAX: usize = 64;
 
 /// A request after routing, with its route if one has matched.
@@ -43,7 +46,8 @@ pub struct RoutedRequest<'a> {
     pub(super) arrival: &'a Arrival<'a, 'a>,
 }
 
-/// A request's entry in the traffic sample, held while its parameters and body are still to be validated.
+/// A request's entry in the traffic sample, held while its parameters and body are still to be
+/// validated.
 pub(super) struct Sampled {
     request: Arc<SampledRequest>,
     /// The body's content headers, until the body is read. `None` if no schema could apply to it.
@@ -77,7 +81,8 @@ pub(super) fn keep(
 }
 
 impl Sampled {
-    /// Returns a watcher that records the shape of the body in the sampled request. Only the first reader of a body gets one.
+    /// Returns a watcher that records the shape of the body in the sampled request. Only the first
+    /// reader of a body gets one.
     pub(super) fn shape_taker(
         &mut self,
         environment: &RequestEnvironment,
@@ -194,7 +199,8 @@ fn is_secret_header(name: &HeaderName, gateway: &GatewayConfig) -> bool {
             AuthMethod::External(policy) if policy.request_headers.contains(name)
         )
     };
-    // shoal writes the caller's host and address into `Forwarded`, and the host into `X-Forwarded-Host`.
+    // shoal writes the caller's host and address into `Forwarded`, and the host into
+    // `X-Forwarded-Host`.
     let repeats_redacted = match name.as_str() {
         "forwarded" => [header::HOST, X_FORWARDED_HOST, X_FORWARDED_FOR]
             .iter()
@@ -254,8 +260,9 @@ fn kept_target(uri: &Uri, gateway: &GatewayConfig) -> Box<str> {
     target.as_str().into()
 }
 
-/// Records whether a sampled request meets routes' match conditions on secret values, which the sample does not keep. The request can then
-/// be replayed against such a route while its conditions stay the same.
+/// Records whether a sampled request meets routes' match conditions on secret values, which the
+/// sample does not keep. The request can then be replayed against such a route while its conditions
+/// stay the same.
 fn hidden_matches(
     sampled: &SampledRequest,
     table: &RoutingTable,
@@ -318,7 +325,8 @@ impl MismatchObserver for HiddenMatches<'_> {
     }
 }
 
-/// Names the header or query parameter that a route's match condition compares, if its value was left out of the sampled request.
+/// Names the header or query parameter that a route's match condition compares, if its value was
+/// left out of the sampled request.
 pub fn hidden_condition(
     sampled: &SampledRequest,
     route: &Route,

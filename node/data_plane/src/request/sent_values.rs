@@ -1,7 +1,8 @@
-//! Saves the headers, cookies and query parameters that a route's placeholders and expressions refer to, before credentials are removed and
-//! edits are applied.
+//! Saves the headers, cookies and query parameters that a route's placeholders and expressions
+//! refer to, before credentials are removed and edits are applied.
 //!
-//! Headers that only shoal or a trusted proxy may set have already been removed. No more data is saved than the request head contains.
+//! Headers that only shoal or a trusted proxy may set have already been removed. No more data is
+//! saved than the request head contains.
 
 use crate::{
     live::snapshot::LiveRoute,
@@ -14,14 +15,16 @@ use config::{
 use http::{HeaderMap, request::Parts};
 use std::sync::Arc;
 
-/// The values that a request has for the headers, cookies and query parameters that its route reads.
+/// The values that a request has for the headers, cookies and query parameters that its route
+/// reads.
 pub(crate) struct SentValues(Vec<(SentValue, SentText)>);
 
 pub(super) const REPEATED: &str = "is sent more than once";
 pub(super) const NOT_UTF8: &str = "is not UTF-8";
 
 struct SentText {
-    /// All values of a header joined by commas, or the first non-empty value of a cookie or query parameter. `None` if it is not UTF-8.
+    /// All values of a header joined by commas, or the first non-empty value of a cookie or query
+    /// parameter. `None` if it is not UTF-8.
     text: Option<String>,
     is_repeated: bool,
 }
@@ -34,8 +37,8 @@ impl SentValues {
             .map(|(_, sent)| sent)
     }
 
-    /// Returns the value of a header, cookie or query parameter for a template placeholder. One that is empty or not UTF-8 counts as
-    /// missing.
+    /// Returns the value of a header, cookie or query parameter for a template placeholder. One
+    /// that is empty or not UTF-8 counts as missing.
     pub(super) fn get(&self, name: &SentValue) -> Option<&str> {
         self.find(name)?
             .text
@@ -43,8 +46,8 @@ impl SentValues {
             .filter(|text| !text.is_empty())
     }
 
-    /// Returns the value of a header, cookie or query parameter for a CEL expression. A repeated one is ambiguous, because the endpoint may
-    /// read any of its values.
+    /// Returns the value of a header, cookie or query parameter for a CEL expression. A repeated
+    /// one is ambiguous, because the endpoint may read any of its values.
     pub(super) fn input(&self, name: &SentValue) -> Option<InputValue<'_>> {
         Some(match self.find(name)? {
             SentText {
@@ -58,8 +61,8 @@ impl SentValues {
     }
 }
 
-/// Saves the headers, cookies and query parameters that the route's placeholders and expressions read. `live` also names those that its API
-/// versions and operations read.
+/// Saves the headers, cookies and query parameters that the route's placeholders and expressions
+/// read. `live` also names those that its API versions and operations read.
 #[inline(always)]
 pub(super) fn keep(live: &LiveRoute, checked: &mut CheckedRequest<'_>, parts: &Parts) {
     if let Some(names) = live.route.named_headers.sent_values() {
@@ -113,8 +116,8 @@ fn count_and_first(values: impl Iterator<Item = Vec<u8>>) -> (usize, Vec<u8>) {
     })
 }
 
-/// Whether only an external authorisation service may set this header. If the caller's value were copied, it would be trusted as if it came
-/// from that service.
+/// Whether only an external authorisation service may set this header. If the caller's value were
+/// copied, it would be trusted as if it came from that service.
 pub(super) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
     let SentValue::Header(name) = sent else {
         return false;
@@ -128,7 +131,8 @@ pub(super) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthProvider>]) -
     providers.iter().any(|provider| sets(&provider.method))
 }
 
-/// Whether this part of a template reads a credential, so that the rendered value has to be treated as a secret.
+/// Whether this part of a template reads a credential, so that the rendered value has to be treated
+/// as a secret.
 pub(super) fn copies_credential(part: &ValueTemplatePart, providers: &[Arc<AuthProvider>]) -> bool {
     match part {
         ValueTemplatePart::Sent(sent) => is_credential(sent, providers),

@@ -1,4 +1,5 @@
-//! Wraps optional async steps of request handling, so that each is written as one line and costs little when a request skips it.
+//! Wraps optional async steps of request handling, so that each is written as one line and costs
+//! little when a request skips it.
 
 use std::{
     pin::Pin,
@@ -12,15 +13,17 @@ pub(super) fn when<F: Future>(is_needed: bool, step: impl FnOnce() -> F) -> Opti
     OptionalStep(if is_needed { Some(apart(step)) } else { None })
 }
 
-/// Boxes the future of a step that few requests take, so that its state is on the heap, and its code and its stack frame are not part of
-/// the function that awaits it. A plain request then touches fewer pages of code and of the stack.
+/// Boxes the future of a step that few requests take, so that its state is on the heap, and its
+/// code and its stack frame are not part of the function that awaits it. A plain request then
+/// touches fewer pages of code and of the stack.
 #[cold]
 #[inline(never)]
 pub(super) fn apart<F: Future>(step: impl FnOnce() -> F) -> SeparateStep<F> {
     SeparateStep(boxed(step))
 }
 
-/// Creates a future directly on the heap. `Box::pin` would copy all of it there, although little of a new future is in use.
+/// Creates a future directly on the heap. `Box::pin` would copy all of it there, although little of
+/// a new future is in use.
 #[inline(always)]
 pub(crate) fn boxed<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), make()))
@@ -40,7 +43,8 @@ impl<F: Future> Future for SeparateStep<F> {
     }
 }
 
-/// The result type of an optional step of request handling. `SKIPPED` is the result if the step does not run.
+/// The result type of an optional step of request handling. `SKIPPED` is the result if the step
+/// does not run.
 pub(super) trait StepResult {
     const SKIPPED: Self;
 }

@@ -1,4 +1,5 @@
-//! Fills in the templates of a route: captures of the path, the client, the request's id and the like.
+//! Fills in the templates of a route: captures of the path, the client, the request's id and the
+//! like.
 
 use crate::{
     protocol::{caller_address::Scheme, request_target},
@@ -28,7 +29,8 @@ impl TemplateContext<'_> {
         edit_headers(headers, edits, |value| self.header(value));
     }
 
-    /// Renders a header value. `None` where a part of the template has no value, or the result is not a valid header value.
+    /// Renders a header value. `None` where a part of the template has no value, or the result is
+    /// not a valid header value.
     fn header(&self, value: &HeaderEditValue) -> Option<HeaderValue> {
         match value {
             HeaderEditValue::Fixed(value) => Some(value.clone()),
@@ -37,7 +39,8 @@ impl TemplateContext<'_> {
                 sensitive,
             } => {
                 let mut text = self.render(template)?;
-                // HTTP/2 forbids white space at the ends of a value, and callers can put it into parameters.
+                // HTTP/2 forbids white space at the ends of a value, and callers can put it into
+                // parameters.
                 if text.trim_ascii().len() < text.len() {
                     if self.has_padded_identity(template) {
                         return None;
@@ -56,7 +59,8 @@ impl TemplateContext<'_> {
         }
     }
 
-    /// Whether a value of the caller has white space at an end. Without it, the value may be that of another caller.
+    /// Whether a value of the caller has white space at an end. Without it, the value may be that
+    /// of another caller.
     #[cold]
     fn has_padded_identity(&self, template: &ValueTemplate) -> bool {
         let of_caller = template.0.iter().filter(|part| match part {
@@ -166,7 +170,8 @@ impl TemplateContext<'_> {
     }
 }
 
-/// Applies header edits: removes, then sets, then adds. `render` returns `None` for a value that this request lacks.
+/// Applies header edits: removes, then sets, then adds. `render` returns `None` for a value that
+/// this request lacks.
 #[inline(always)]
 pub(super) fn edit_headers(
     headers: &mut HeaderMap,
@@ -190,7 +195,8 @@ pub(super) fn edit_headers(
     }
 }
 
-/// Appends a path capture to a query parameter. Its percent escapes stay; characters that would end the parameter are escaped.
+/// Appends a path capture to a query parameter. Its percent escapes stay; characters that would end
+/// the parameter are escaped.
 fn push_capture(query: &mut String, capture: &str) {
     let mut pieces = capture.split('%');
     request_target::push_encoded(query, pieces.next().unwrap_or_default());
@@ -212,7 +218,8 @@ pub(super) fn render_path(
         route.matcher.path.capture(path, name)
     })
     .map_err(|_| Rejection::BadTarget("the path cannot be written into the route's template"))?;
-    // An empty capture at the end would leave the template's slash before it, which the caller did not send.
+    // An empty capture at the end would leave the template's slash before it, which the caller did
+    // not send.
     let ends_in_capture = matches!(template.0.last(), Some(PathTemplatePart::Capture(_)));
     if ends_in_capture
         && rendered.len() > 1

@@ -37,7 +37,8 @@ pub(crate) fn check_upgrade(
     }
 }
 
-/// Whether the endpoint receives the query byte for byte. A query that the route edits is never raw.
+/// Whether the endpoint receives the query byte for byte. A query that the route edits is never
+/// raw.
 pub(crate) fn wants_raw_query(
     service: &LiveService,
     route: &Route,
@@ -72,7 +73,8 @@ pub(crate) fn upstream_path(
         && !edits_query
         && unchanged
         && let Some(original) = uri.path_and_query()
-        // In an absolute URI, a query may follow the authority directly. Its path is `/`, which the text leaves out.
+        // In an absolute URI, a query may follow the authority directly. Its path is `/`, which the
+        // text leaves out.
         && !original.as_str().starts_with('?')
     {
         return Ok(original.clone());
@@ -157,7 +159,8 @@ fn edit_query(template: &TemplateContext<'_>) -> String {
     query
 }
 
-/// Headers that pass whatever `request.keep` lists: they describe the body or the protocol, or say where the request comes from.
+/// Headers that pass whatever `request.keep` lists: they describe the body or the protocol, or say
+/// where the request comes from.
 #[rustfmt::skip]
 const ALWAYS_KEPT: [&str; 15] = [
     "host", "content-length", "content-type", "content-encoding", "transfer-encoding", "te",
@@ -165,7 +168,8 @@ const ALWAYS_KEPT: [&str; 15] = [
     "x-request-id", "cdn-loop", "x-shoal-*",
 ];
 
-/// Removes the caller's headers that `request.keep` does not list. What the route's providers, processors and queue need or have added stays.
+/// Removes the caller's headers that `request.keep` does not list. What the route's providers,
+/// processors and queue need or have added stays.
 #[cold]
 pub(super) fn keep_listed_headers(
     headers: &mut HeaderMap,
@@ -264,7 +268,8 @@ pub(super) fn write_upgrade(headers: &mut HeaderMap, protocols: Option<HeaderVal
     headers.extend(protocols.map(|protocols| (header::UPGRADE, protocols)));
 }
 
-/// Whether the response has a request id from the endpoint for this request. A cached response has the id of another request.
+/// Whether the response has a request id from the endpoint for this request. A cached response has
+/// the id of another request.
 #[cold]
 fn has_own_request_id(headers: &HeaderMap, checked: &CheckedRequest<'_>) -> bool {
     headers.contains_key(&X_REQUEST_ID)

@@ -1,12 +1,13 @@
 //! The access log: one line for each request, in JSON unless the configuration has another format.
 //!
-//! A line is encoded on the thread of its request and appended to that thread's buffer in memory. [`AccessLog::run`] writes the
-//! buffers to their target. If that is too slow, the buffers fill, and lines that do not fit are dropped and counted. Requests never wait
-//! for the target.
+//! A line is encoded on the thread of its request and appended to that thread's buffer in memory.
+//! [`AccessLog::run`] writes the buffers to their target. If that is too slow, the buffers fill,
+//! and lines that do not fit are dropped and counted. Requests never wait for the target.
 //!
 //! Lines of one thread stay in order; lines of different threads may not.
 //!
-//! If `[telemetry.otlp]` enables log export, the same lines are also put into an `ExportQueue` for an OTLP collector.
+//! If `[telemetry.otlp]` enables log export, the same lines are also put into an `ExportQueue` for
+//! an OTLP collector.
 
 mod attempts;
 mod format;
@@ -50,7 +51,8 @@ const SCRATCH_MAX: usize = 16 * 1024;
 #[derive(Debug)]
 pub struct AccessLog {
     buffers: Box<[LineBuffer]>,
-    /// The index of the line buffer that is assigned to the next thread that logs for the first time.
+    /// The index of the line buffer that is assigned to the next thread that logs for the first
+    /// time.
     next: AtomicUsize,
     /// Notified when there are lines to write.
     work_available: Notify,
@@ -87,7 +89,8 @@ thread_local! {
 }
 
 impl AccessLog {
-    /// Creates the access log. `threads` is the number of threads that write at the same time; `dropped` counts dropped lines.
+    /// Creates the access log. `threads` is the number of threads that write at the same time;
+    /// `dropped` counts dropped lines.
     pub(crate) fn new(threads: usize, dropped: Counter, exported: Arc<ExportQueue>) -> Self {
         Self {
             buffers: (0..threads.clamp(1, WORKER_SLOTS))
@@ -104,12 +107,14 @@ impl AccessLog {
         }
     }
 
-    /// Sets whether lines of the audit log go to a collector, too. For the lines of requests, [`AccessLogPolicy`] decides that.
+    /// Sets whether lines of the audit log go to a collector, too. For the lines of requests,
+    /// [`AccessLogPolicy`] decides that.
     pub fn set_exported(&self, is_exported: bool) {
         self.is_exported.store(is_exported, Relaxed);
     }
 
-    /// Sets the target, also for lines that are already buffered. If the log is turned off, these still go to the old target.
+    /// Sets the target, also for lines that are already buffered. If the log is turned off, these
+    /// still go to the old target.
     pub fn send_to(&self, to: &AccessLogTarget) {
         let target = match to {
             AccessLogTarget::Off => return,
@@ -119,7 +124,8 @@ impl AccessLog {
         *lock(&self.target) = target;
     }
 
-    /// Buffers a request's access log line. The calling code must have checked that the policy selects the request for logging.
+    /// Buffers a request's access log line. The calling code must have checked that the policy
+    /// selects the request for logging.
     pub fn write(&self, policy: &AccessLogPolicy, line: &AccessLogLine<'_>) {
         SCRATCH.with_borrow_mut(|scratch| {
             let home = *scratch
@@ -195,8 +201,8 @@ impl AccessLog {
         }
     }
 
-    /// Appends a line to the buffer with the index `home`, and returns whether there was room. Other threads hold that buffer's lock only
-    /// briefly, to add a line or to swap the buffer.
+    /// Appends a line to the buffer with the index `home`, and returns whether there was room.
+    /// Other threads hold that buffer's lock only briefly, to add a line or to swap the buffer.
     fn buffer_line(&self, home: usize, text: &[u8]) -> bool {
         let mut buffer = lock(&self.buffers[home % self.buffers.len()].0);
         let before = buffer.len();
@@ -214,7 +220,8 @@ impl AccessLog {
         true
     }
 
-    /// Writes buffered lines until the future is dropped. Calls `on_error` for the first error after a success.
+    /// Writes buffered lines until the future is dropped. Calls `on_error` for the first error
+    /// after a success.
     pub async fn run(&self, world: &dyn World, on_error: impl Fn(&io::Error)) {
         // A task that was restarted may have taken the notice of lines that it has not written.
         if self
@@ -244,8 +251,8 @@ impl AccessLog {
         lock(&self.failure).clone()
     }
 
-    /// Writes all buffered lines now. A node does so at its end, and the caller limits the time. Lines that cannot be written are dropped
-    /// and counted.
+    /// Writes all buffered lines now. A node does so at its end, and the caller limits the time.
+    /// Lines that cannot be written are dropped and counted.
     pub async fn flush(&self, world: &dyn World) -> io::Result<()> {
         let taken: Vec<Vec<u8>> = self
             .buffers
@@ -278,7 +285,8 @@ impl AccessLog {
 impl LineBuffer {
     fn take(&self) -> Vec<u8> {
         let mut lines = lock(&self.0);
-        // The next lines will need about as much space. With exactly as much, every second buffer would be copied to grow.
+        // The next lines will need about as much space. With exactly as much, every second buffer
+        // would be copied to grow.
         let next = Vec::with_capacity(lines.len() + lines.len() / 2);
         std::mem::replace(&mut lines, next)
     }

@@ -1,11 +1,11 @@
-//! A node's response counts, by route. When one node serves a configuration change first, as a canary, these counts are compared between
-//! nodes.
+//! A node's response counts, by route. When one node serves a configuration change first, as a
+//! canary, these counts are compared between nodes.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The response counts since the node's start, by route id, for routes with at least one response. The id "" stands for requests without a
-/// route. Health probes and scrapes are not counted.
+/// The response counts since the node's start, by route id, for routes with at least one response.
+/// The id "" stands for requests without a route. Health probes and scrapes are not counted.
 pub type AnswerCounts = BTreeMap<String, RouteAnswers>;
 
 /// The numbers of a route's responses by status, whether shoal or the endpoint made them.

@@ -9,8 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A shortage of file descriptors counts as over when accepting connections has not failed for this long. One success is not enough,
-/// because some connections are still accepted during a shortage.
+/// A shortage of file descriptors counts as over when accepting connections has not failed for this
+/// long. One success is not enough, because some connections are still accepted during a shortage.
 const OVER_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]

@@ -1,9 +1,10 @@
-//! The node's event log, from which the cluster's timeline is built. Events include members joining and leaving, configuration changes,
-//! endpoint failures, and limits refusing requests.
+//! The node's event log, from which the cluster's timeline is built. Events include members joining
+//! and leaving, configuration changes, endpoint failures, and limits refusing requests.
 //!
-//! Events are rare, and are never added on the request path. An event that is also logged to standard error is added by the call that logs
-//! it. All other events are detected by polling published state once a second (`admin/watch.rs`). Each kind of event has its own buffer, so
-//! that a constantly failing endpoint does not evict the record of who changed the configuration.
+//! Events are rare, and are never added on the request path. An event that is also logged to
+//! standard error is added by the call that logs it. All other events are detected by polling
+//! published state once a second (`admin/watch.rs`). Each kind of event has its own buffer, so that
+//! a constantly failing endpoint does not evict the record of who changed the configuration.
 
 use super::log;
 use cluster::lock;
@@ -15,7 +16,8 @@ use std::{
 };
 use strum::{EnumCount, EnumString, IntoStaticStr, VariantArray};
 
-/// The most events of one kind that the event log keeps. `BYTES_MAX` is the most bytes that they may take.
+/// The most events of one kind that the event log keeps. `BYTES_MAX` is the most bytes that they
+/// may take.
 const EVENTS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 128 * 1024;
 
@@ -69,8 +71,8 @@ pub struct Event {
     pub kind: EventKind,
     /// One word that says what happened in the event.
     pub what: &'static str,
-    /// The subject of the event: the name of a member, endpoint, limit or the like. Nodes that report the same `what` about the same
-    /// subject have seen the same event.
+    /// The subject of the event: the name of a member, endpoint, limit or the like. Nodes that
+    /// report the same `what` about the same subject have seen the same event.
     pub about: String,
     pub text: String,
     /// How many requests were refused.
@@ -136,7 +138,8 @@ impl EventLog {
         self.add(event);
     }
 
-    /// Adds an event to the event log, and evicts the oldest events of its kind if there is no room.
+    /// Adds an event to the event log, and evicts the oldest events of its kind if there is no
+    /// room.
     pub fn add(&self, mut event: Event) {
         if let Some((end, _)) = event.text.char_indices().nth(TEXT_MAX) {
             event.text.truncate(end);
@@ -168,7 +171,8 @@ impl EventLog {
             .collect()
     }
 
-    /// Returns the last start of the node, or change of its configuration or of a certificate, up to this time.
+    /// Returns the last start of the node, or change of its configuration or of a certificate, up
+    /// to this time.
     pub fn last_change(&self, until: SystemTime) -> Option<Event> {
         let is_change = |event: &&Event| CHANGES.contains(&event.what) && event.at <= until;
         let parts = self.parts();

@@ -1,15 +1,18 @@
-//! Hints tell an operator which setting would have let a request pass. The node logs each hint once per route.
+//! Hints tell an operator which setting would have let a request pass. The node logs each hint once
+//! per route.
 
 use super::log;
 use cluster::{lock, stable_hash};
 use std::{collections::HashSet, sync::Mutex};
 
-/// The most troubleshooting hints that the node's log gets. Further hints are shown only with their requests.
+/// The most troubleshooting hints that the node's log gets. Further hints are shown only with their
+/// requests.
 const LOGGED_MAX: usize = 1_000;
 
 #[derive(Clone, Debug)]
 pub struct Hint {
-    /// Identifies the kind of troubleshooting hint. It is equal for hints that differ only in what a caller has sent.
+    /// Identifies the kind of troubleshooting hint. It is equal for hints that differ only in what
+    /// a caller has sent.
     pub(crate) topic: &'static str,
     pub text: String,
 }
@@ -18,7 +21,8 @@ pub struct Hint {
 pub(crate) const OR_TRANSPARENT: &str = ", or write `transparent = true` into the route";
 
 impl Hint {
-    /// Returns the hint without any advice to let more paths or headers pass, because the requests may be those of an attacker.
+    /// Returns the hint without any advice to let more paths or headers pass, because the requests
+    /// may be those of an attacker.
     pub(crate) fn text_for_status(&self) -> Option<&str> {
         match self.topic {
             "path" => None,
@@ -32,8 +36,8 @@ impl Hint {
         }
     }
 
-    /// The setting that would let the request pass, if it is a limit or a default of shoal. Hints about access rules and faults of
-    /// endpoints have none.
+    /// The setting that would let the request pass, if it is a limit or a default of shoal. Hints
+    /// about access rules and faults of endpoints have none.
     pub(crate) fn setting(&self) -> Option<&'static str> {
         Some(match self.topic {
             "max_body" | "encoded_slash" | "semicolon" | "double_escape" | "websocket"

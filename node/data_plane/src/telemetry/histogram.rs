@@ -1,18 +1,21 @@
 //! Histograms of durations with fixed buckets.
 //!
-//! Recording a duration takes a search among 17 bucket bounds and two relaxed atomic additions, without a lock. The total count is not
-//! stored: it is the sum of the buckets, and therefore always agrees with them.
+//! Recording a duration takes a search among 17 bucket bounds and two relaxed atomic additions,
+//! without a lock. The total count is not stored: it is the sum of the buckets, and therefore
+//! always agrees with them.
 
 use super::sums::Sums;
 use std::time::Duration;
 
-/// Upper bounds of the buckets in nanoseconds, inclusive and ascending. Another bucket counts all longer durations.
+/// Upper bounds of the buckets in nanoseconds, inclusive and ascending. Another bucket counts all
+/// longer durations.
 pub type BucketBounds = [u64; 17];
 
 const MS: u64 = 1_000_000;
 const US: u64 = 1_000;
 
-/// Bucket bounds from 1 ms to 10 s: the buckets that OpenTelemetry recommends for HTTP, and also 1, 2 and 200 ms.
+/// Bucket bounds from 1 ms to 10 s: the buckets that OpenTelemetry recommends for HTTP, and also 1,
+/// 2 and 200 ms.
 pub const REQUEST_BOUNDS: BucketBounds = [
     MS,
     2 * MS,
@@ -33,8 +36,8 @@ pub const REQUEST_BOUNDS: BucketBounds = [
     10_000 * MS,
 ];
 
-/// Bucket bounds from 10 µs to 100 ms, for the time that a node adds to a request. With [`REQUEST_BOUNDS`] nearly all of it would be in the
-/// first bucket.
+/// Bucket bounds from 10 µs to 100 ms, for the time that a node adds to a request. With
+/// [`REQUEST_BOUNDS`] nearly all of it would be in the first bucket.
 pub const OVERHEAD_BOUNDS: BucketBounds = [
     10 * US,
     20 * US,
@@ -62,15 +65,16 @@ pub struct Histogram {
     sums: Sums<{ SUM + 1 }>,
 }
 
-/// The index of the sum of all durations, which is in nanoseconds. It overflows after a total of 584 years, which looks like a restart of
-/// the counter.
+/// The index of the sum of all durations, which is in nanoseconds. It overflows after a total of
+/// 584 years, which looks like a restart of the counter.
 const SUM: usize = 18;
 
 /// A histogram as it was at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistogramSnapshot {
     pub bounds: &'static BucketBounds,
-    /// The number of durations up to the bucket bound with the same index. The last element is the total count.
+    /// The number of durations up to the bucket bound with the same index. The last element is the
+    /// total count.
     pub cumulative: [u64; 18],
     /// The sum of all durations, in nanoseconds.
     pub sum: u64,
@@ -105,7 +109,8 @@ impl Histogram {
         copy
     }
 
-    /// Returns the current values. A duration that is recorded concurrently may be in the buckets and not in the sum.
+    /// Returns the current values. A duration that is recorded concurrently may be in the buckets
+    /// and not in the sum.
     pub fn snapshot(&self) -> HistogramSnapshot {
         let mut total = 0;
         let cumulative = std::array::from_fn(|bucket| {

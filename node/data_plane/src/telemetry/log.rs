@@ -1,4 +1,5 @@
-//! The node's own log: lines on standard error with a timestamp. All messages of a running node go through this file.
+//! The node's own log: lines on standard error with a timestamp. All messages of a running node go
+//! through this file.
 
 use super::access_log::timestamp;
 use crate::world::wall;
@@ -7,12 +8,14 @@ use std::{
     io::{self, Write},
 };
 
-/// Writes one line. An error is ignored, because metrics and the admin API have the same information.
+/// Writes one line. An error is ignored, because metrics and the admin API have the same
+/// information.
 pub fn write_line(line: impl fmt::Display) {
     let _ = writeln!(TimestampWriter(&mut io::stderr()), "{line}");
 }
 
-/// Adds a timestamp to each text that one `write!` writes. Further lines of the text are indented by the caller and get none.
+/// Adds a timestamp to each text that one `write!` writes. Further lines of the text are indented
+/// by the caller and get none.
 pub struct TimestampWriter<'a>(pub &'a mut (dyn Write + Send));
 
 impl Write for TimestampWriter<'_> {
@@ -33,7 +36,8 @@ impl Write for TimestampWriter<'_> {
     }
 }
 
-/// Returns the content of a saved copy that the node can do without. Logs why it cannot be read, unless it is absent.
+/// Returns the content of a saved copy that the node can do without. Logs why it cannot be read,
+/// unless it is absent.
 pub fn saved_copy(file: &std::path::Path, content: io::Result<Vec<u8>>) -> Option<Vec<u8>> {
     if let Some(error) = content
         .as_ref()

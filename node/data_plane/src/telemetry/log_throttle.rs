@@ -1,8 +1,10 @@
-//! Limits how often a recurring log line is written. The owner of a throttle locks it, reads the clock and writes the line.
+//! Limits how often a recurring log line is written. The owner of a throttle locks it, reads the
+//! clock and writes the line.
 
 use std::time::{Duration, Instant};
 
-/// Admits `LINES_MAX` log lines in an interval of `SECONDS`, and counts the others. An interval begins with its first line.
+/// Admits `LINES_MAX` log lines in an interval of `SECONDS`, and counts the others. An interval
+/// begins with its first line.
 #[derive(Clone, Default, Debug)]
 pub struct LogThrottle<const SECONDS: u64, const LINES_MAX: usize = 1> {
     interval_end: Option<Instant>,
@@ -13,7 +15,8 @@ pub struct LogThrottle<const SECONDS: u64, const LINES_MAX: usize = 1> {
 }
 
 impl<const SECONDS: u64, const LINES_MAX: usize> LogThrottle<SECONDS, LINES_MAX> {
-    /// Returns `None` if a line is suppressed now. Otherwise returns how many were suppressed since the last admitted one.
+    /// Returns `None` if a line is suppressed now. Otherwise returns how many were suppressed since
+    /// the last admitted one.
     pub fn admit(&mut self, now: Instant) -> Option<u64> {
         if self.is_exhausted(now) {
             self.suppressed += 1;

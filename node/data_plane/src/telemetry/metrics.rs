@@ -1,10 +1,12 @@
 //! The metrics of one node.
 //!
-//! [`Metrics`] returns cells: a counter, a gauge or a histogram for one set of label values. The same values give the same cell, so that
-//! counts survive a reload. Getting a cell takes a lock and a look-up, and is done once for each revision (`handles.rs`); counting is an
-//! atomic addition. `families.rs` declares all metrics.
+//! [`Metrics`] returns cells: a counter, a gauge or a histogram for one set of label values. The
+//! same values give the same cell, so that counts survive a reload. Getting a cell takes a lock and
+//! a look-up, and is done once for each revision (`handles.rs`); counting is an atomic addition.
+//! `families.rs` declares all metrics.
 //!
-//! The number of series is bounded by `max_series`, however large the configuration is: see [`LabelValues`].
+//! The number of series is bounded by `max_series`, however large the configuration is: see
+//! [`LabelValues`].
 
 mod cache;
 mod cells;
@@ -48,14 +50,16 @@ pub const NO_ROUTE: &str = "_none";
 /// All metrics of a node.
 pub struct Metrics {
     families: Vec<FamilySeries>,
-    /// The number of exposed metric lines, not counting those in which series beyond `max_series` are merged under `_other`.
+    /// The number of exposed metric lines, not counting those in which series beyond `max_series`
+    /// are merged under `_other`.
     series: AtomicUsize,
     series_max: AtomicUsize,
-    /// Counts the series that were merged under `_other` because `max_series` was reached. It is a direct handle to that metric, so that
-    /// counting needs no look-up.
+    /// Counts the series that were merged under `_other` because `max_series` was reached. It is a
+    /// direct handle to that metric, so that counting needs no look-up.
     dropped: Counter,
-    /// The configuration objects that have metric series and may no longer be configured. Routes and services, of which there are
-    /// thousands, are here only until they are found in a configuration revision.
+    /// The configuration objects that have metric series and may no longer be configured. Routes
+    /// and services, of which there are thousands, are here only until they are found in a
+    /// configuration revision.
     to_check: Mutex<BTreeSet<(ConfigObject, Box<str>)>>,
 }
 
@@ -76,8 +80,9 @@ impl Metrics {
         metrics
     }
 
-    /// Changes the maximum number of series. Existing series stay, even if there are more. A higher maximum is used for the series that are
-    /// merged under `_other`, because unchanged routes and services keep their handles and never ask for them again.
+    /// Changes the maximum number of series. Existing series stay, even if there are more. A higher
+    /// maximum is used for the series that are merged under `_other`, because unchanged routes and
+    /// services keep their handles and never ask for them again.
     pub fn set_series_max(&self, series_max: usize) {
         if self.series_max.swap(series_max, Relaxed) < series_max {
             for series in &self.families {
@@ -108,7 +113,8 @@ impl Metrics {
         }
     }
 
-    /// Returns all gauges of a family whose first label has this value, with the values of all labels.
+    /// Returns all gauges of a family whose first label has this value, with the values of all
+    /// labels.
     fn gauges(&self, family: &'static MetricFamily, first: &str) -> Vec<(Box<[Box<str>]>, Gauge)> {
         let cells = self.family_series(family).cells_by_first(first);
         cells
@@ -123,7 +129,8 @@ impl Metrics {
             .collect()
     }
 
-    /// Returns the response counts by route and status, including those of routes beyond the maximum number of series.
+    /// Returns the response counts by route and status, including those of routes beyond the
+    /// maximum number of series.
     pub(crate) fn response_counts(&self) -> impl Iterator<Item = (Box<str>, u16, u64)> {
         let used = self
             .family_series(&HTTP_RESPONSES)
@@ -137,14 +144,16 @@ impl Metrics {
             })
     }
 
-    /// Sets one series to 1 and removes the others, for families whose information is in their labels.
+    /// Sets one series to 1 and removes the others, for families whose information is in their
+    /// labels.
     pub fn set_info(&self, family: &'static MetricFamily, values: &[&str]) {
         self.remove_series(family, |_| true);
         self.gauge(family, values).set(1.0);
     }
 
-    /// Removes the series of objects that are no longer configured, once the new revision is served. Handles of the old revision still
-    /// count, but into cells that are not shown. If an object returns, its series start at zero.
+    /// Removes the series of objects that are no longer configured, once the new revision is
+    /// served. Handles of the old revision still count, but into cells that are not shown. If an
+    /// object returns, its series start at zero.
     pub fn remove_objects(&self, mut is_gone: impl FnMut(ConfigObject, &str) -> bool) {
         let to_check = std::mem::take(&mut *lock(&self.to_check));
         let (gone, there): (BTreeSet<_>, _) = to_check
@@ -175,12 +184,14 @@ impl Metrics {
         }
     }
 
-    /// Marks a route or service for the next [`Metrics::remove_objects`] to check, even if an earlier check found it to be configured.
+    /// Marks a route or service for the next [`Metrics::remove_objects`] to check, even if an
+    /// earlier check found it to be configured.
     pub fn check_again(&self, object: ConfigObject, name: &str) {
         lock(&self.to_check).insert((object, name.into()));
     }
 
-    /// Removes series of a family by their label values. They are created again when they are requested.
+    /// Removes series of a family by their label values. They are created again when they are
+    /// requested.
     pub fn remove_series(
         &self,
         family: &'static MetricFamily,
@@ -200,8 +211,8 @@ impl Metrics {
             .sum()
     }
 
-    /// Returns all metrics in the Prometheus text format, version 0.0.4. With many series that takes milliseconds, so it must not run on
-    /// a thread that serves requests.
+    /// Returns all metrics in the Prometheus text format, version 0.0.4. With many series that
+    /// takes milliseconds, so it must not run on a thread that serves requests.
     pub fn render(&self) -> String {
         exposition::render(self)
     }
@@ -236,7 +247,8 @@ impl Metrics {
         })
     }
 
-    /// Whether less than a quarter of `max_series` is in use, so that there is space for series that may never count anything.
+    /// Whether less than a quarter of `max_series` is in use, so that there is space for series
+    /// that may never count anything.
     fn has_room(&self) -> bool {
         self.series.load(Relaxed) < self.series_max.load(Relaxed) / 4
     }

@@ -50,7 +50,8 @@ impl NodeStats {
         tls: impl Iterator<Item = &'a ServerTls>,
     ) {
         self.node.set_config(env!("CARGO_PKG_VERSION"), &revision.0);
-        // Files in different folders may have the same name: the metric has the one that ends first.
+        // Files in different folders may have the same name: the metric has the one that ends
+        // first.
         let mut ends: BTreeMap<String, SystemTime> = BTreeMap::new();
         for (file, not_after) in tls.flat_map(ServerTls::not_after) {
             let name = file

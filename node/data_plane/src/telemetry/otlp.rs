@@ -1,7 +1,8 @@
 //! Exports traces and the access log to OTLP collectors, as configured in `[telemetry.otlp]`.
 //!
-//! When a request ends, its spans and its log record are encoded and put into an `ExportQueue`, from which a background task sends them. If
-//! the collector is too slow or down, the buffers fill, and items that do not fit are dropped and counted. Requests never wait.
+//! When a request ends, its spans and its log record are encoded and put into an `ExportQueue`,
+//! from which a background task sends them. If the collector is too slow or down, the buffers fill,
+//! and items that do not fit are dropped and counted. Requests never wait.
 
 mod attributes;
 mod buffers;
@@ -83,7 +84,8 @@ pub(crate) struct Collector {
     pub(crate) tls: Option<UpstreamTls>,
     url: String,
     headers: HeaderMap,
-    /// The encoded OTLP fields `resource` and `scope`, which precede the spans or log records in each export request.
+    /// The encoded OTLP fields `resource` and `scope`, which precede the spans or log records in
+    /// each export request.
     resource: Vec<u8>,
     scope: Vec<u8>,
 }
@@ -196,7 +198,8 @@ impl Collector {
         }
     }
 
-    /// An `ExportTraceServiceRequest` with these spans, or an `ExportLogsServiceRequest` with these log records.
+    /// An `ExportTraceServiceRequest` with these spans, or an `ExportLogsServiceRequest` with these
+    /// log records.
     pub(crate) fn request(&self, items: &[u8]) -> Result<Request<Full<Bytes>>, http::Error> {
         let (mut scope_head, mut resource_head, mut head) = (Vec::new(), Vec::new(), Vec::new());
         message_head(&mut scope_head, 2, self.scope.len() + items.len());
@@ -234,7 +237,8 @@ pub(crate) fn http_version(protocol: OtlpProtocol) -> EndpointProtocol {
     }
 }
 
-/// Encodes the OTLP `Resource`, which identifies this node. Attributes that the operator has set take precedence.
+/// Encodes the OTLP `Resource`, which identifies this node. Attributes that the operator has set
+/// take precedence.
 fn resource(gateway: &GatewayConfig, config: &OtlpConfig) -> Vec<u8> {
     let node = &gateway.node;
     let own = [

@@ -1,6 +1,8 @@
-//! Counts what becomes of the requests of each listener, provider, route and service, so that health is judged without knowing the cause.
+//! Counts what becomes of the requests of each listener, provider, route and service, so that
+//! health is judged without knowing the cause.
 //!
-//! Requests add to a `counter` and never wait. Each check for problems reads the counters into a `history`, and `verdict` judges its numbers.
+//! Requests add to a `counter` and never wait. Each check for problems reads the counters into a
+//! `history`, and `verdict` judges its numbers.
 
 mod counter;
 mod history;
@@ -21,10 +23,12 @@ use std::{
 /// The route under which built-in paths such as `/auth` are counted. No route can have this id.
 pub const OWN_PAGES: &str = "(own pages)";
 
-/// A service or provider that has had no request for this long counts as replaced, if the route that failed at it works again.
+/// A service or provider that has had no request for this long counts as replaced, if the route
+/// that failed at it works again.
 const REPLACED_AFTER: Duration = Duration::from_secs(30);
 
-/// What has become of a request. `status`, `traffic`, `requests`, usage and the console all go by this.
+/// What has become of a request. `status`, `traffic`, `requests`, usage and the console all go by
+/// this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
     Served,
@@ -52,7 +56,8 @@ pub type SubjectKey = (SubjectKind, Arc<str>);
 pub struct Subjects {
     counters: Mutex<Counters>,
     histories: Mutex<BTreeMap<SubjectKey, (Arc<OutcomeCounter>, History)>>,
-    /// Whether the configuration has just changed, so that a limit may be the cause of its refusals, and not the caller.
+    /// Whether the configuration has just changed, so that a limit may be the cause of its
+    /// refusals, and not the caller.
     pub is_configuration_new: AtomicBool,
     pub(crate) own_pages: CounterHandle,
 }
@@ -128,7 +133,8 @@ impl Subjects {
         }
     }
 
-    /// Ends a lasting problem of the built-in paths, because a change may have removed the one that failed.
+    /// Ends a lasting problem of the built-in paths, because a change may have removed the one that
+    /// failed.
     pub fn reset_own_pages(&self, now: Instant) {
         if let Some((counter, history)) =
             lock(&self.histories).get_mut(&(SubjectKind::Route, OWN_PAGES.into()))
@@ -209,7 +215,8 @@ impl Subjects {
                 });
             }
         }
-        // The callers that a route always refuses itself do not explain what its service now refuses.
+        // The callers that a route always refuses itself do not explain what its service now
+        // refuses.
         for route in readings
             .troubled
             .iter_mut()
@@ -223,7 +230,8 @@ impl Subjects {
         readings
     }
 
-    /// Returns the routes whose steady requests have ended while a listener refuses such paths, and how long ago.
+    /// Returns the routes whose steady requests have ended while a listener refuses such paths, and
+    /// how long ago.
     pub fn deserted_routes(&self, now: Instant) -> Vec<(Arc<str>, Duration)> {
         let histories = lock(&self.histories);
         let listeners = histories
@@ -242,7 +250,8 @@ impl Subjects {
             .collect()
     }
 
-    /// Returns the last hour of a subject as of the last reading. That of a route includes its versions and operations.
+    /// Returns the last hour of a subject as of the last reading. That of a route includes its
+    /// versions and operations.
     pub fn last_hour(&self, kind: SubjectKind, name: &str, minute: u64) -> Vec<OutcomeCounts> {
         let mut minutes = vec![OutcomeCounts::default(); MINUTES];
         let histories = lock(&self.histories);

@@ -1,9 +1,10 @@
-//! The node's single list of current health problems. `shoal status`, the console, the event log and the metric `shoal_problems` display
-//! this list, and detect no problems themselves.
+//! The node's single list of current health problems. `shoal status`, the console, the event log
+//! and the metric `shoal_problems` display this list, and detect no problems themselves.
 //!
-//! A component that tracks state adds its problems to [`FoundProblems`] each time it is polled, so a problem ends when it is no longer
-//! reported. A component that only observes individual failures calls [`ProblemList::raise`] and [`ProblemList::clear`]. The module
-//! `requests` counts problem requests. `admin/problems.rs` polls all components.
+//! A component that tracks state adds its problems to [`FoundProblems`] each time it is polled, so
+//! a problem ends when it is no longer reported. A component that only observes individual failures
+//! calls [`ProblemList::raise`] and [`ProblemList::clear`]. The module `requests` counts problem
+//! requests. `admin/problems.rs` polls all components.
 
 mod kinds;
 pub mod requests;
@@ -22,8 +23,8 @@ use std::{
 /// The most subjects (the things that a problem is about) that are listed for one kind of problem.
 const SUBJECTS_MAX: usize = 50;
 
-/// The most characters in the subject and in the detail text of an entry in the node's list of problems. Parts of them come from other
-/// programs.
+/// The most characters in the subject and in the detail text of an entry in the node's list of
+/// problems. Parts of them come from other programs.
 const TEXT_MAX: usize = 500;
 
 /// How long a problem must last before its beginning and its end are written to the event log.
@@ -31,7 +32,8 @@ const ANNOUNCED_AFTER: Duration = Duration::from_secs(4);
 
 type ProblemKey = (ProblemKind, String);
 
-/// The problems that the components of a node have reported in one round of checks, each with its cause.
+/// The problems that the components of a node have reported in one round of checks, each with its
+/// cause.
 #[derive(Default)]
 pub struct FoundProblems {
     causes: BTreeMap<ProblemKey, String>,
@@ -141,7 +143,8 @@ impl ProblemList {
         lock(&self.raised).remove(&(kind, one_line(subject)));
     }
 
-    /// Rebuilds the list from the found and the raised problems. Returns those of the severity `problem` that have begun or ended.
+    /// Rebuilds the list from the found and the raised problems. Returns those of the severity
+    /// `problem` that have begun or ended.
     pub fn update(&self, mut found: FoundProblems, now: Instant) -> Vec<ProblemChange> {
         let mut raised = lock(&self.raised);
         raised.retain(|_, raised| raised.until.is_none_or(|until| now < until));

@@ -1,9 +1,10 @@
-//! Keeps recent requests in memory, so that operators can look up how a request was handled. It keeps failed, refused, slow and retried
-//! requests, and a sample of all others.
+//! Keeps recent requests in memory, so that operators can look up how a request was handled. It
+//! keeps failed, refused, slow and retried requests, and a sample of all others.
 //!
-//! Each kind of request has its own buffer, so that many refused requests do not evict the few that have failed. A record is the request's
-//! access log line with some extra fields, and likewise contains no secrets. Requests never wait: if another thread is using the buffer,
-//! the record is dropped and counted.
+//! Each kind of request has its own buffer, so that many refused requests do not evict the few that
+//! have failed. A record is the request's access log line with some extra fields, and likewise
+//! contains no secrets. Requests never wait: if another thread is using the buffer, the record is
+//! dropped and counted.
 
 use super::outcomes::Outcome;
 use api::requests::RecentRequest;
@@ -29,7 +30,8 @@ pub enum RequestKind {
     Slow,
     /// A request that succeeded after an attempt that had failed.
     Retried,
-    /// A request that was chosen at random from those that have not failed and were not refused, slow or retried.
+    /// A request that was chosen at random from those that have not failed and were not refused,
+    /// slow or retried.
     Sampled,
 }
 
@@ -58,7 +60,8 @@ struct Part {
     has_forgotten: bool,
 }
 
-/// The facts about a completed request that decide whether it is kept in the list of recent requests.
+/// The facts about a completed request that decide whether it is kept in the list of recent
+/// requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestOutcome {
     pub(crate) status: u16,
@@ -71,7 +74,8 @@ pub(crate) struct RequestOutcome {
 }
 
 impl RequestKind {
-    /// Returns why a request is kept in the list of recent requests, or `None` if it is not. `chance` is random.
+    /// Returns why a request is kept in the list of recent requests, or `None` if it is not.
+    /// `chance` is random.
     pub(crate) fn of(
         outcome: &RequestOutcome,
         settings: &RecentRequestsConfig,
@@ -97,7 +101,8 @@ impl RequestKind {
 }
 
 impl RecentRequests {
-    /// Adds a request's record to the recent requests, and evicts the oldest of its kind if there is no room.
+    /// Adds a request's record to the recent requests, and evicts the oldest of its kind if there
+    /// is no room.
     pub fn add(&self, kind: RequestKind, record: &[u8], settings: &RecentRequestsConfig) {
         let room = settings.memory.0 * SHARES[kind as usize] / 100;
         let mut part = match self.parts[kind as usize].try_lock() {
@@ -130,7 +135,8 @@ impl RecentRequests {
         lock(&self.connections).iter().cloned().collect()
     }
 
-    /// Returns the log records of all recent requests with their kind. Those of one kind are in the order in which they came.
+    /// Returns the log records of all recent requests with their kind. Those of one kind are in the
+    /// order in which they came.
     pub fn all(&self) -> Vec<(RequestKind, Box<[u8]>)> {
         let of = |kind: RequestKind| {
             let part = lock(&self.parts[kind as usize]);

@@ -1,7 +1,7 @@
 //! The callers that each limit has refused most often in the last minutes, for operators.
 //!
-//! Only refusals are counted, in bounded memory. Counting never waits for the lock, so that one of two simultaneous refusals may not be
-//! counted.
+//! Only refusals are counted, in bounded memory. Counting never waits for the lock, so that one of
+//! two simultaneous refusals may not be counted.
 
 use cluster::lock;
 use config::LimitName;
@@ -15,7 +15,8 @@ use std::{
 pub const CALLERS_MAX: usize = 64;
 /// The most limits whose refusals are counted at the same time.
 const LIMITS_MAX: usize = 1_024;
-/// The length of the periods in which each limit's most refused callers are counted. Results include the current period and the one before.
+/// The length of the periods in which each limit's most refused callers are counted. Results
+/// include the current period and the one before.
 const PERIOD: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -27,20 +28,23 @@ struct RecentRefusals {
     before: TopCallers,
 }
 
-/// The most frequent callers (Metwally, Agrawal and El Abbadi, "Efficient Computation of Frequent and Top-k Elements in Data Streams",
-/// 2005): a new caller replaces the least frequent one and continues its count. `error_bound` is the part of a count that was taken over.
+/// The most frequent callers (Metwally, Agrawal and El Abbadi, "Efficient Computation of Frequent
+/// and Top-k Elements in Data Streams", 2005): a new caller replaces the least frequent one and
+/// continues its count. `error_bound` is the part of a count that was taken over.
 #[derive(Default)]
 struct TopCallers(BTreeMap<Vec<String>, RefusalCount>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RefusalCount {
     pub refused: u64,
-    /// The most by which a caller's count of refusals may be too high, because it was taken over from other callers.
+    /// The most by which a caller's count of refusals may be too high, because it was taken over
+    /// from other callers.
     pub error_bound: u64,
 }
 
 impl RefusedCallers {
-    /// Counts a limit's refusal of a caller. `caller` returns the parts of the limit's key, with secrets hidden.
+    /// Counts a limit's refusal of a caller. `caller` returns the parts of the limit's key, with
+    /// secrets hidden.
     pub(crate) fn count(
         &self,
         limit: &LimitName,

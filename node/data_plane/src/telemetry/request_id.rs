@@ -1,7 +1,8 @@
 //! Request ids, which appear in logs, in responses and in requests to endpoints.
 //!
-//! An id is a UUID of version 7 (RFC 9562). It begins with the time, so that ids sort in the order of requests. Only trusted proxies, and
-//! the callers of transparent routes, may set an id themselves.
+//! An id is a UUID of version 7 (RFC 9562). It begins with the time, so that ids sort in the order
+//! of requests. Only trusted proxies, and the callers of transparent routes, may set an id
+//! themselves.
 
 use config::unix_time;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -36,7 +37,8 @@ impl RequestId {
         Self::new(wall, chance)
     }
 
-    /// Returns the id in `X-Request-Id`, if the request has exactly one such header and its value is 1 to 128 visible ASCII characters.
+    /// Returns the id in `X-Request-Id`, if the request has exactly one such header and its value
+    /// is 1 to 128 visible ASCII characters.
     pub fn given(headers: &HeaderMap) -> Option<Self> {
         let mut given = headers.get_all(&X_REQUEST_ID).iter();
         let (Some(id), None) = (given.next(), given.next()) else {
@@ -47,7 +49,8 @@ impl RequestId {
         is_valid.then(|| Self(RequestIdValue::External(id.clone())))
     }
 
-    /// Creates a request id, a UUID of version 7, from the time and the random bits in `chance`. A time before 1970 counts as 1970.
+    /// Creates a request id, a UUID of version 7, from the time and the random bits in `chance`. A
+    /// time before 1970 counts as 1970.
     pub fn new(wall: SystemTime, chance: [u64; 2]) -> Self {
         let millis = unix_time(wall).as_millis() as u64;
         let high = millis << 16 | 0x7000 | chance[0] & 0x0fff;

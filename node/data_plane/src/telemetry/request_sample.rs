@@ -1,7 +1,9 @@
-//! A sample of recent requests, which is used to predict the effect of a proposed configuration. The sample never leaves the node.
+//! A sample of recent requests, which is used to predict the effect of a proposed configuration.
+//! The sample never leaves the node.
 //!
-//! A node with little traffic keeps every request. A busy node keeps a random share of each route's requests, as `rates` decides, and
-//! weights each sampled request by the number of requests that it represents. A request that is not sampled costs two reads and no write.
+//! A node with little traffic keeps every request. A busy node keeps a random share of each route's
+//! requests, as `rates` decides, and weights each sampled request by the number of requests that it
+//! represents. A request that is not sampled costs two reads and no write.
 
 mod rates;
 mod sampled_request;
@@ -23,18 +25,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most requests that the traffic sample keeps. `BYTES_MAX` and `AGE_MAX` limit their size and age. Beyond any of these limits, the
-/// oldest requests are removed.
+/// The most requests that the traffic sample keeps. `BYTES_MAX` and `AGE_MAX` limit their size and
+/// age. Beyond any of these limits, the oldest requests are removed.
 const REQUESTS_MAX: usize = 5_000;
 const BYTES_MAX: usize = 8 << 20;
 const AGE_MAX: Duration = Duration::from_secs(600);
 
-/// A sampled request counts against the sampling rates once more for each this many bytes, so that large ones do not push the others out.
+/// A sampled request counts against the sampling rates once more for each this many bytes, so that
+/// large ones do not push the others out.
 const BYTES_PER_COST: usize = 2_048;
 
 pub struct RequestSample {
-    /// The bit mask that sets the sampling rate of each route, by its `SampleSlot`. A request is sampled if its random number has no bit in
-    /// common with its route's mask or with `node_mask`.
+    /// The bit mask that sets the sampling rate of each route, by its `SampleSlot`. A request is
+    /// sampled if its random number has no bit in common with its route's mask or with `node_mask`.
     route_masks: Box<[AtomicU32; SampleSlot::COUNT]>,
     node_mask: AtomicU32,
     kept: Mutex<KeptRequests>,
@@ -60,8 +63,8 @@ impl Default for RequestSample {
 }
 
 impl RequestSample {
-    /// Decides by the random number `chance` whether to sample a request. If so, returns its weight: the number of requests that it stands
-    /// for.
+    /// Decides by the random number `chance` whether to sample a request. If so, returns its
+    /// weight: the number of requests that it stands for.
     #[inline(always)]
     pub(crate) fn draw(&self, slot: SampleSlot, chance: u32) -> Option<u32> {
         let mask = self.route_masks[slot.index()].load(Relaxed) | self.node_mask.load(Relaxed);
@@ -72,8 +75,8 @@ impl RequestSample {
         }
     }
 
-    /// Adds a request to the traffic sample; to be called for each one that `draw` has chosen. `None` keeps nothing, but still counts
-    /// towards lowering the sampling rates.
+    /// Adds a request to the traffic sample; to be called for each one that `draw` has chosen.
+    /// `None` keeps nothing, but still counts towards lowering the sampling rates.
     pub(crate) fn add(
         &self,
         slot: SampleSlot,
@@ -121,7 +124,8 @@ impl RequestSample {
             .collect()
     }
 
-    /// Each second, lets the sampling rates recover and removes old requests from the sample, until the future is dropped.
+    /// Each second, lets the sampling rates recover and removes old requests from the sample, until
+    /// the future is dropped.
     pub async fn run(&self, world: &dyn World) {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;

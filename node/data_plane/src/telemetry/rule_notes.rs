@@ -1,4 +1,5 @@
-//! Collects the results of conditions, processors, logins, bans and mirrors for a request's access log line.
+//! Collects the results of conditions, processors, logins, bans and mirrors for a request's access
+//! log line.
 
 use super::{hints::Hint, outcomes::OutcomeCounter};
 use config::{Expression, ServiceName, SourceLocation};
@@ -7,7 +8,8 @@ use strum::{EnumCount, IntoStaticStr, VariantArray};
 
 #[derive(Debug, Default)]
 pub struct RuleNotes {
-    /// The route's CEL condition that has refused the request, or else the first expression whose evaluation has failed.
+    /// The route's CEL condition that has refused the request, or else the first expression whose
+    /// evaluation has failed.
     pub condition: Option<Arc<Expression>>,
     pub condition_error: Option<String>,
     processors: Vec<(Arc<str>, ProcessorResult)>,
@@ -15,17 +17,18 @@ pub struct RuleNotes {
     pub processor_error: Option<String>,
     /// Why a browser login has failed, or why a login session was not accepted or not refreshed.
     pub login: Option<String>,
-    /// Whether the reason in `login` comes from the `error` parameter of the callback URL, which anybody can forge, and not from the issuer
-    /// itself.
+    /// Whether the reason in `login` comes from the `error` parameter of the callback URL, which
+    /// anybody can forge, and not from the issuer itself.
     pub(crate) is_login_error_relayed: bool,
     /// The URL at which a failed browser login can be started again, as HTML for the error page.
     pub(crate) login_link: Option<String>,
-    /// Whether the request is refused only because its login session cannot be used any more. Bans do not take that for guessing
-    /// credentials.
+    /// Whether the request is refused only because its login session cannot be used any more. Bans
+    /// do not take that for guessing credentials.
     pub(crate) is_refused_for_old_cookie: bool,
     /// The rule that has banned the caller, also in shadow mode.
     pub ban: Option<String>,
-    /// The mirrors that were chosen for the request, each with `copied` or the reason why it got no copy.
+    /// The mirrors that were chosen for the request, each with `copied` or the reason why it got no
+    /// copy.
     pub mirrors: Vec<(ServiceName, &'static str)>,
     pub hint: Option<Hint>,
     pub(crate) refused_by: Option<RefusingProvider>,
@@ -70,8 +73,8 @@ impl ProcessorResult {
 }
 
 impl RuleNotes {
-    /// Returns where the condition is in the configuration. The log has only that, because the condition's text may have values that not
-    /// all readers of the log should see.
+    /// Returns where the condition is in the configuration. The log has only that, because the
+    /// condition's text may have values that not all readers of the log should see.
     pub(crate) fn condition_place(&self) -> Option<String> {
         self.condition
             .as_ref()
@@ -135,7 +138,8 @@ impl RuleNotes {
         (!all.is_empty()).then(|| all.join(","))
     }
 
-    /// Returns the access log fields for these notes, such as `ban` and `hint`, by name. Those without a value are left out.
+    /// Returns the access log fields for these notes, such as `ban` and `hint`, by name. Those
+    /// without a value are left out.
     pub(crate) fn fields(&self) -> impl Iterator<Item = (&'static str, String)> {
         let all = [
             ("condition", self.condition_place()),

@@ -1,7 +1,8 @@
 //! Counters that requests can increment without contention between CPU cores.
 //!
-//! All threads share one set of counters until two threads write at the same moment. From then on, each thread has its own set, and a
-//! reader adds them up. So only busy metric series take a cache line for each worker.
+//! All threads share one set of counters until two threads write at the same moment. From then on,
+//! each thread has its own set, and a reader adds them up. So only busy metric series take a cache
+//! line for each worker.
 
 use cluster::per_worker::PerWorker;
 use std::sync::{
@@ -9,7 +10,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// `N` sums that many threads add to. They wrap around, so one thread may subtract what another has added.
+/// `N` sums that many threads add to. They wrap around, so one thread may subtract what another has
+/// added.
 #[derive(Debug, Default)]
 pub(super) struct Sums<const N: usize> {
     common: Row<N>,

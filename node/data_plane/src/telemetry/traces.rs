@@ -1,9 +1,11 @@
 //! The trace that a request belongs to (W3C Trace Context, level 2, and B3).
 //!
-//! The access log always has the ids. Without `[telemetry.otlp]`, what a caller sends (`traceparent`, `tracestate`, `b3`, `x-b3-*`) is
-//! forwarded unchanged, valid or not, and a request without a trace gets none. With `[telemetry.otlp]`, `propagation` sends the node's own
-//! span ids to the endpoint, but only for requests that are traced: a span that is not exported would be a parent that no tracing system
-//! knows, with a sampling decision that the endpoint would have to follow.
+//! The access log always has the ids. Without `[telemetry.otlp]`, what a caller sends
+//! (`traceparent`, `tracestate`, `b3`, `x-b3-*`) is forwarded unchanged, valid or not, and a
+//! request without a trace gets none. With `[telemetry.otlp]`, `propagation` sends the node's own
+//! span ids to the endpoint, but only for requests that are traced: a span that is not exported
+//! would be a parent that no tracing system knows, with a sampling decision that the endpoint would
+//! have to follow.
 
 pub(crate) mod propagation;
 
@@ -37,7 +39,8 @@ pub struct TraceId([u8; 16]);
 pub struct SpanId([u8; 8]);
 
 impl Trace {
-    /// Continues the caller's trace, or begins one. The numbers are random: one for the span, and two for a trace that begins here.
+    /// Continues the caller's trace, or begins one. The numbers are random: one for the span, and
+    /// two for a trace that begins here.
     pub fn of(headers: &HeaderMap, span: u64, trace: [u64; 2]) -> Self {
         let (span_id, has_headers) = (SpanId::new(span), has_trace_headers(headers));
         match if has_headers {
@@ -60,32 +63,35 @@ impl Trace {
         }
     }
 
-    /// Returns a random number that is always the same for this request. All sampling decides by it, so that the requests that are traced
-    /// are also those that are logged and remembered.
+    /// Returns a random number that is always the same for this request. All sampling decides by
+    /// it, so that the requests that are traced are also those that are logged and remembered.
     pub(crate) fn chance(&self) -> u64 {
         // Spreads the ids of the chosen requests over the whole range, too.
         u64::from_be_bytes(self.span_id.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
-    /// Returns 32 random bits for this request. They are taken from its span id, so they cost no computing.
+    /// Returns 32 random bits for this request. They are taken from its span id, so they cost no
+    /// computing.
     #[inline(always)]
     pub(crate) fn random_bits(&self) -> u32 {
         u64::from_le_bytes(self.span_id.0) as u32
     }
 
-    /// Returns the span id of the upstream attempt with this number, counted from 0. The ids follow that of the request, so that none has
-    /// to be kept.
+    /// Returns the span id of the upstream attempt with this number, counted from 0. The ids follow
+    /// that of the request, so that none has to be kept.
     pub(crate) fn attempt_id(&self, number: usize) -> SpanId {
         SpanId::new(u64::from_be_bytes(self.span_id.0).wrapping_add(number as u64 + 1))
     }
 
-    /// Returns the span id of the call with this number to an authoriser, a processor or the like. These ids precede that of the request.
+    /// Returns the span id of the call with this number to an authoriser, a processor or the like.
+    /// These ids precede that of the request.
     pub(crate) fn call_id(&self, number: usize) -> SpanId {
         SpanId::new(u64::from_be_bytes(self.span_id.0).wrapping_sub(number as u64 + 1))
     }
 }
 
-/// Whether a request has any trace header. Most have none, and one pass over the headers is quicker than a lookup for each name.
+/// Whether a request has any trace header. Most have none, and one pass over the headers is quicker
+/// than a lookup for each name.
 fn has_trace_headers(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| {
         matches!(
@@ -109,7 +115,8 @@ fn caller_ids(headers: &HeaderMap) -> Option<(TraceId, SpanId)> {
         return Some(parent);
     }
     if let Some(value) = only(&B3) {
-        // A sampling decision and the parent span may follow. A value can also be just a sampling decision.
+        // A sampling decision and the parent span may follow. A value can also be just a sampling
+        // decision.
         let mut parts = value.split(|byte| *byte == b'-');
         return b3(parts.next()?, parts.next()?);
     }
@@ -149,7 +156,8 @@ impl SpanId {
     }
 }
 
-/// Parses `00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01`. Unknown versions may have more after another dash.
+/// Parses `00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01`. Unknown versions may have more
+/// after another dash.
 fn traceparent(value: &[u8]) -> Option<(TraceId, SpanId)> {
     let (known, rest) = value.split_at_checked(55)?;
     let mut version = [0; 1];
@@ -207,8 +215,9 @@ impl<const N: usize> Deref for HexText<N> {
     }
 }
 
-/// Writes two hexadecimal digits into `text` for each byte, eight digits at a time. The length of `bytes` must be a multiple of four, and
-/// that of `text` twice as much. Each request id is written with this, and `hex` writes only two digits at a time.
+/// Writes two hexadecimal digits into `text` for each byte, eight digits at a time. The length of
+/// `bytes` must be a multiple of four, and that of `text` twice as much. Each request id is written
+/// with this, and `hex` writes only two digits at a time.
 pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
     const EACH: u64 = u64::from_ne_bytes([1; 8]);
     for (digits, word) in text
@@ -228,7 +237,8 @@ pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
     }
 }
 
-/// Decodes hexadecimal digits into `bytes`. Accepts only lower case, as W3C Trace Context requires; `hex` accepts both cases.
+/// Decodes hexadecimal digits into `bytes`. Accepts only lower case, as W3C Trace Context requires;
+/// `hex` accepts both cases.
 fn read_hex(bytes: &mut [u8], text: &[u8]) -> Option<()> {
     let digit = |digit: u8| match digit {
         b'0'..=b'9' => Some(digit - b'0'),
@@ -265,7 +275,8 @@ mod tests {
     use http::HeaderValue;
     use proptest::prelude::*;
 
-    /// Returns the trace that is read from these headers, as `trace span`; `None` if the ids were created.
+    /// Returns the trace that is read from these headers, as `trace span`; `None` if the ids were
+    /// created.
     fn trace_of(fields: &[(&'static str, &str)]) -> Option<String> {
         let header = |(name, value): &(&'static str, &str)| {
             (

@@ -1,8 +1,9 @@
-//! Limits access log lines about requests that could not be parsed, such as those without a request line.
+//! Limits access log lines about requests that could not be parsed, such as those without a request
+//! line.
 //!
-//! The first such request for each pair of address and cause is logged at once. Further ones are counted and logged as one line every ten
-//! seconds, so that a flood does not fill the disk. Memory is bounded: beyond [`KINDS_MAX`] pairs of address and cause, requests are
-//! counted by cause only.
+//! The first such request for each pair of address and cause is logged at once. Further ones are
+//! counted and logged as one line every ten seconds, so that a flood does not fill the disk. Memory
+//! is bounded: beyond [`KINDS_MAX`] pairs of address and cause, requests are counted by cause only.
 
 use cluster::lock;
 use config::ErrorCode;
@@ -39,7 +40,8 @@ pub struct UnreadableRequests {
     work_available: Notify,
 }
 
-/// The counts of unparsable requests by caller address and cause. The address is `None` for requests beyond `KINDS_MAX`.
+/// The counts of unparsable requests by caller address and cause. The address is `None` for
+/// requests beyond `KINDS_MAX`.
 #[derive(Default)]
 struct UnreadableCounts(BTreeMap<(Option<IpAddr>, UnreadableCause), UnreadableCount>);
 
@@ -68,8 +70,8 @@ impl UnreadableCounts {
         has_room
     }
 
-    /// Returns the counts of unparsable requests whose logging period is over, or all of them, and resets them. Pairs of address and cause
-    /// without further requests are removed.
+    /// Returns the counts of unparsable requests whose logging period is over, or all of them, and
+    /// resets them. Pairs of address and cause without further requests are removed.
     fn take(&mut self, now: Instant, all: bool) -> Vec<(Option<IpAddr>, UnreadableCause, u64)> {
         let mut taken = Vec::new();
         self.0.retain(|(address, cause), kind| {
@@ -95,7 +97,8 @@ impl UnreadableRequests {
         at_once
     }
 
-    /// Calls `write` after each logging period with unparsable requests, until the future is dropped.
+    /// Calls `write` after each logging period with unparsable requests, until the future is
+    /// dropped.
     pub async fn run(&self, write: impl Fn()) {
         loop {
             self.work_available.notified().await;
@@ -106,7 +109,8 @@ impl UnreadableRequests {
         }
     }
 
-    /// Returns the counts of unparsable requests whose logging period is over, or all of them, and resets them.
+    /// Returns the counts of unparsable requests whose logging period is over, or all of them, and
+    /// resets them.
     pub(crate) fn take(
         &self,
         now: Instant,
@@ -115,7 +119,8 @@ impl UnreadableRequests {
         self.lock_counts().take(now, all)
     }
 
-    /// Locks the counts. Code under this lock cannot panic half-way, so a poisoned lock is still consistent.
+    /// Locks the counts. Code under this lock cannot panic half-way, so a poisoned lock is still
+    /// consistent.
     fn lock_counts(&self) -> MutexGuard<'_, UnreadableCounts> {
         lock(&self.counts)
     }

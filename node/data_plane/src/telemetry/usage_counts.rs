@@ -1,7 +1,8 @@
 //! Counts each request by client and route, until `usage` takes the counts a few seconds later.
 //!
-//! Each worker has its own table. The table is keyed by the memory addresses of the names, so a request hashes no strings. Counts for equal
-//! names at different addresses are added up afterwards.
+//! Each worker has its own table. The table is keyed by the memory addresses of the names, so a
+//! request hashes no strings. Counts for equal names at different addresses are added up
+//! afterwards.
 
 use super::histogram::REQUEST_BOUNDS;
 use actors::credentials::identity::{Credential, Identity};
@@ -18,7 +19,8 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The most pairs of client and route in the table of a worker. Further clients are counted together.
+/// The most pairs of client and route in the table of a worker. Further clients are counted
+/// together.
 const PAIRS_MAX: usize = 32_768;
 
 /// The number of latency buckets: one for each bound, and one for all longer times.
@@ -37,7 +39,8 @@ pub(crate) struct UsedRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum UsageOutcome {
     Served,
-    /// shoal has refused the request for a reason that lies with the caller, such as a limit or a wrong key.
+    /// shoal has refused the request for a reason that lies with the caller, such as a limit or a
+    /// wrong key.
     Refused,
     Failed,
 }
@@ -45,8 +48,8 @@ pub(crate) enum UsageOutcome {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UsingClient<'a> {
     pub(crate) name: &'a Arc<str>,
-    /// Whether the client has shown an API key. Usage statistics reserve a share of their rows for such clients, so that callers with
-    /// made-up client names cannot displace them.
+    /// Whether the client has shown an API key. Usage statistics reserve a share of their rows for
+    /// such clients, so that callers with made-up client names cannot displace them.
     pub(crate) has_record: bool,
 }
 
@@ -79,23 +82,28 @@ pub(crate) struct PairCounts {
 #[derive(Debug, Default)]
 pub(crate) struct UsageCounts {
     workers: PerWorker<Mutex<WorkerTable>>,
-    /// Wakes the task that stores usage counts when a worker's table is half full, and at the node's first request. Until something is
-    /// stored, a usage report could not show that counts were lost if the node is killed.
+    /// Wakes the task that stores usage counts when a worker's table is half full, and at the
+    /// node's first request. Until something is stored, a usage report could not show that counts
+    /// were lost if the node is killed.
     pub(crate) filling: Notify,
     has_counted: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct WorkerTable {
-    /// The counts, keyed by the memory addresses of the client's and the route's names, which the counts keep alive.
+    /// The counts, keyed by the memory addresses of the client's and the route's names, which the
+    /// counts keep alive.
     pairs: HashMap<(usize, usize), PairCounts, BuildHasherDefault<AddressHasher>>,
-    /// Interns the client names of [`UsageCounts::record_named`], so that each has a lasting memory address to be counted by.
+    /// Interns the client names of [`UsageCounts::record_named`], so that each has a lasting memory
+    /// address to be counted by.
     names: HashSet<Arc<str>>,
 }
 
-/// The key for a missing name in the table of usage counts, which is keyed by the memory addresses of names. No real name has this address.
+/// The key for a missing name in the table of usage counts, which is keyed by the memory addresses
+/// of names. No real name has this address.
 const NO_NAME: usize = 0;
-/// The key for the clients that are counted together because the table of usage counts is full. No real name has this memory address.
+/// The key for the clients that are counted together because the table of usage counts is full. No
+/// real name has this memory address.
 const OTHERS: usize = 1;
 
 impl UsageCounts {
@@ -109,8 +117,8 @@ impl UsageCounts {
         self.add(&mut lock(self.workers.own()), client, route, used);
     }
 
-    /// Counts the usage of a request whose client name is a temporary string. The name is interned, because counts are keyed by its memory
-    /// address.
+    /// Counts the usage of a request whose client name is a temporary string. The name is interned,
+    /// because counts are keyed by its memory address.
     pub(crate) fn record_named(&self, client: &str, route: &RouteId, used: &UsedRequest) {
         let mut table = lock(self.workers.own());
         let name = table
@@ -149,7 +157,8 @@ impl UsageCounts {
     /// Takes the usage counts collected since the last call, one worker after the other.
     pub(crate) fn take(&self) -> impl Iterator<Item = PairCounts> {
         self.workers.all().flat_map(|table| {
-            // About as many will come again, and a large table that grows holds up its worker for milliseconds.
+            // About as many will come again, and a large table that grows holds up its worker for
+            // milliseconds.
             let room = lock(table).pairs.len();
             let next = WorkerTable {
                 pairs: HashMap::with_capacity_and_hasher(room, Default::default()),

@@ -1,4 +1,5 @@
-//! Counts the callers of each version of an API, until `usage` takes the counts a few seconds later.
+//! Counts the callers of each version of an API, until `usage` takes the counts a few seconds
+//! later.
 
 use cluster::lock;
 use std::{
@@ -21,8 +22,8 @@ pub(crate) struct Calls {
 /// An API and its version.
 pub(crate) type VersionName = (Arc<str>, Arc<str>);
 
-/// The calls of one API version, by the name of the client, or by the address of a caller without one. An empty name stands for all that
-/// are not counted on their own.
+/// The calls of one API version, by the name of the client, or by the address of a caller without
+/// one. An empty name stands for all that are not counted on their own.
 type Callers = HashMap<Arc<str>, Calls>;
 
 #[derive(Debug, Default)]
@@ -50,7 +51,8 @@ impl VersionCalls {
         calls.last = now;
     }
 
-    /// Takes the calls by API version and caller that have been counted since this function was last called.
+    /// Takes the calls by API version and caller that have been counted since this function was
+    /// last called.
     pub(crate) fn take(&self) -> Vec<(VersionName, Arc<str>, Calls)> {
         let versions = std::mem::take(&mut *self.versions()).into_iter();
         versions

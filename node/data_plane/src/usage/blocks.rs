@@ -1,20 +1,23 @@
 //! The format of a usage file: blocks of sorted, compressed rows.
 //!
-//! A block consists of the length and the checksum of its header (four bytes each), the header, and the rows. Each version of a file
-//! appends one or more blocks with the counts since the previous version. The first version in a file is called its base, and includes the
-//! counts of all earlier versions.
+//! A block consists of the length and the checksum of its header (four bytes each), the header, and
+//! the rows. Each version of a file appends one or more blocks with the counts since the previous
+//! version. The first version in a file is called its base, and includes the counts of all earlier
+//! versions.
 
 use super::rows;
 use prost::Message as _;
 use std::io;
 
-/// The bytes of rows at which a block of a usage file ends. One client's rows are found by decompressing one or two blocks.
+/// The bytes of rows at which a block of a usage file ends. One client's rows are found by
+/// decompressing one or two blocks.
 const BLOCK_SIZE: usize = 64 << 10;
 
 const ROWS_SIZE_MAX: usize = 2 * BLOCK_SIZE;
 const HEAD_SIZE_MAX: usize = 4 << 10;
 
-/// The metadata of one version of a usage file. Each version adds what was counted since the version before.
+/// The metadata of one version of a usage file. Each version adds what was counted since the
+/// version before.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(super) struct FileVersion {
     #[prost(uint64, tag = "1")]
@@ -22,7 +25,8 @@ pub(super) struct FileVersion {
     /// The time up to which this version of the usage file has counts, in seconds since 1970.
     #[prost(uint64, tag = "2")]
     pub(super) counted_until: u64,
-    /// Whether this is the last version of the usage file, because the file's time span is over or its node has shut down cleanly.
+    /// Whether this is the last version of the usage file, because the file's time span is over or
+    /// its node has shut down cleanly.
     #[prost(bool, tag = "3")]
     pub(super) is_final: bool,
     #[prost(bool, tag = "4")]
@@ -31,8 +35,8 @@ pub(super) struct FileVersion {
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(super) struct BlockHead {
-    /// The version of the usage file that this block completes. Only the last block of a version has it, and the version is valid once that
-    /// is written.
+    /// The version of the usage file that this block completes. Only the last block of a version
+    /// has it, and the version is valid once that is written.
     #[prost(message, optional, tag = "1")]
     pub(super) completes: Option<FileVersion>,
     #[prost(bytes, tag = "2")]
@@ -57,7 +61,8 @@ pub(super) enum FileContent<'a> {
     Memory(&'a [u8]),
 }
 
-/// Encodes one version of a usage file with these rows, which may have any order and the same key several times.
+/// Encodes one version of a usage file with these rows, which may have any order and the same key
+/// several times.
 pub(super) fn encode(unsorted: &[u8], version: FileVersion) -> Vec<u8> {
     let (mut out, mut block, mut head) = (Vec::new(), Vec::new(), BlockHead::default());
     rows::sum_sorted(
@@ -135,7 +140,8 @@ impl FileContent<'_> {
         }
     }
 
-    /// Iterates over the blocks of a usage file, up to its end or to a block that is cut off or has a damaged head.
+    /// Iterates over the blocks of a usage file, up to its end or to a block that is cut off or has
+    /// a damaged head.
     pub(super) fn blocks(&self) -> impl Iterator<Item = Block> {
         std::iter::successors(self.block_at(0), |block| self.block_at(block.end()))
     }

@@ -1,5 +1,5 @@
-//! The usage report that a caller can request for its own client. Each report makes work for all cluster members, so reports are built one
-//! at a time and cached.
+//! The usage report that a caller can request for its own client. Each report makes work for all
+//! cluster members, so reports are built one at a time and cached.
 
 use super::{
     Usage, lock,

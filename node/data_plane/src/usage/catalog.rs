@@ -1,5 +1,6 @@
-//! The catalog: a list of all usage files that any node has had, with their newest versions. Every node keeps the whole list, so that a
-//! usage report can name a file that no member has any more. The [`History`] is replicated together with the catalog.
+//! The catalog: a list of all usage files that any node has had, with their newest versions. Every
+//! node keeps the whole list, so that a usage report can name a file that no member has any more.
+//! The [`History`] is replicated together with the catalog.
 
 use super::{
     AskFailure, Usage, UsageState,
@@ -19,17 +20,19 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The interval at which a member is asked for its catalog of usage files. `LOOK_INTERVAL` is that at which a new node looks for members.
+/// The interval at which a member is asked for its catalog of usage files. `LOOK_INTERVAL` is that
+/// at which a new node looks for members.
 const FETCH_INTERVAL: Duration = Duration::from_secs(5);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many times a new node without usage files polls for cluster members. Until these polls are over, it assumes that each member it
-/// meets may know of earlier usage files.
+/// How many times a new node without usage files polls for cluster members. Until these polls are
+/// over, it assumes that each member it meets may know of earlier usage files.
 const FIRST_LOOKS: usize = 300;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The largest tolerated difference between members' clocks, in seconds. A larger one puts counts into the wrong hours and days.
+/// The largest tolerated difference between members' clocks, in seconds. A larger one puts counts
+/// into the wrong hours and days.
 pub(super) const CLOCKS_APART_MAX: u64 = 10 * MINUTE;
 
 pub(super) struct Catalog {
@@ -47,8 +50,8 @@ pub(super) struct KnownFile {
     pub(super) version: u64,
 }
 
-/// Returns a usage file's key in the list of all known files: its resolution, hour and id, so that the files of a report are next to each
-/// other.
+/// Returns a usage file's key in the list of all known files: its resolution, hour and id, so that
+/// the files of a report are next to each other.
 fn key_of(resolution: Resolution, begins: u64, id: u64) -> [u8; 12] {
     let time = (resolution as u32) << 24 | (begins / HOUR).min(0xff_ffff) as u32;
     std::array::from_fn(|at| {
@@ -96,7 +99,8 @@ impl Catalog {
             });
     }
 
-    /// Adds this node's usage files to the list of all known ones, and forgets those that no node keeps any more.
+    /// Adds this node's usage files to the list of all known ones, and forgets those that no node
+    /// keeps any more.
     pub(super) fn update(&mut self, store: &UsageStore, now: u64) {
         for file in store.files.values() {
             let FileName {
@@ -126,8 +130,9 @@ impl Catalog {
         });
     }
 
-    /// Saves the usage history (since when usage was counted, and its possible gaps), and with `is_whole` also the list of known usage
-    /// files. What cannot be saved now is tried again the next time.
+    /// Saves the usage history (since when usage was counted, and its possible gaps), and with
+    /// `is_whole` also the list of known usage files. What cannot be saved now is tried again the
+    /// next time.
     pub(super) fn save(&mut self, world: &dyn World, is_whole: bool) {
         if is_whole {
             self.files.save(world);
@@ -230,7 +235,8 @@ impl Usage {
         Ok(())
     }
 
-    /// Fetches the catalogs (the lists of known usage files) of the other members in turn, until the future is dropped.
+    /// Fetches the catalogs (the lists of known usage files) of the other members in turn, until
+    /// the future is dropped.
     pub(super) async fn keep_catalog(self: &Arc<Self>) {
         if self.environment.peers.is_none() {
             return;
@@ -253,8 +259,9 @@ impl Usage {
         }
     }
 
-    /// Fetches the list of known usage files from each member that a new node meets. A node that replaces another has to learn of earlier
-    /// files before the members that know of them are replaced, too.
+    /// Fetches the list of known usage files from each member that a new node meets. A node that
+    /// replaces another has to learn of earlier files before the members that know of them are
+    /// replaced, too.
     async fn meet_first_members(self: &Arc<Self>) {
         let (Some(peers), started) = (&self.environment.peers, self.started) else {
             return;
@@ -284,7 +291,8 @@ impl Usage {
                         self.fetch_catalog(name).await,
                         Err(AskFailure::Unreachable(_))
                     );
-                // An answer may have come from a node that has replaced it meanwhile, and knows nothing.
+                // An answer may have come from a node that has replaced it meanwhile, and knows
+                // nothing.
                 if !is_there() {
                     let cause = DoubtCause::Unheard(started, generation / 1_000);
                     let doubt = Doubt {

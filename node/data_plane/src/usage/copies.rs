@@ -1,4 +1,5 @@
-//! Replicates usage files: offers them to the members that should have them, and fetches what others offer.
+//! Replicates usage files: offers them to the members that should have them, and fetches what
+//! others offer.
 
 use super::{
     AskFailure, Usage,
@@ -11,18 +12,21 @@ use super::{
 use futures_util::future::join_all;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// The most usage files that one message offers to another member for replication, so that the offer fits into the message.
+/// The most usage files that one message offers to another member for replication, so that the
+/// offer fits into the message.
 const FILES_IN_OFFER: usize = 400;
 
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most usage files that wait to be fetched from other members. The oldest are forgotten, and offered again.
+/// The most usage files that wait to be fetched from other members. The oldest are forgotten, and
+/// offered again.
 const WANTED_MAX: usize = 4_096;
 
 /// The most usage files that are fetched from other members at once.
 const FETCHED_MAX: usize = 4;
 
-/// The usage files to fetch, by the end of their time span and their id: the member that has offered the newest version, and that version.
+/// The usage files to fetch, by the end of their time span and their id: the member that has
+/// offered the newest version, and that version.
 pub(super) type WantedFiles = BTreeMap<(u64, u64), (Arc<str>, u64)>;
 
 impl Usage {
@@ -146,8 +150,8 @@ impl Usage {
         .await
     }
 
-    /// Keeps fetching the usage files that other members have offered. The newest come first, so that what was just counted does not wait
-    /// for the copies of a lost node.
+    /// Keeps fetching the usage files that other members have offered. The newest come first, so
+    /// that what was just counted does not wait for the copies of a lost node.
     pub(super) async fn keep_fetching(self: &Arc<Self>) {
         loop {
             let next: Vec<_> = std::iter::from_fn(|| lock(&self.wanted).pop_last())
@@ -171,8 +175,8 @@ impl Usage {
         }
     }
 
-    /// Fetches a usage file from a member. If the file changes meanwhile, or the fetched versions do not continue the local copy, nothing
-    /// is stored until the member offers it again.
+    /// Fetches a usage file from a member. If the file changes meanwhile, or the fetched versions
+    /// do not continue the local copy, nothing is stored until the member offers it again.
     async fn fetch_file(self: &Arc<Self>, from: &str, id: u64) -> Result<(), AskFailure> {
         let after = self
             .with_state(move |_, state| {

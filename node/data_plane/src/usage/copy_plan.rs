@@ -1,4 +1,5 @@
-//! Decides which members keep a usage file, which files a node offers them, and when the node may remove its own copy.
+//! Decides which members keep a usage file, which files a node offers them, and when the node may
+//! remove its own copy.
 
 use super::{
     file_name::{DAY, FileName},
@@ -21,7 +22,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 pub struct UsageMember {
     pub(crate) name: Arc<str>,
     pub(crate) region: Arc<str>,
-    /// Identifies one start of the member's process. A member that has restarted may have lost its usage files.
+    /// Identifies one start of the member's process. A member that has restarted may have lost its
+    /// usage files.
     pub(crate) generation: u64,
     pub(crate) is_leaving: bool,
 }
@@ -33,15 +35,18 @@ pub(super) type HeldFile = (FileName, u64);
 pub(super) struct CopyPlan {
     /// The members that can keep usage files.
     members: Vec<UsageMember>,
-    /// Since when the cluster's members have been the same, and when all usage files were last offered to them for replication.
+    /// Since when the cluster's members have been the same, and when all usage files were last
+    /// offered to them for replication.
     since: Option<(Instant, Instant)>,
-    /// The members whose release keeps no usage statistics, and so cannot keep copies: the generation of each, by name.
+    /// The members whose release keeps no usage statistics, and so cannot keep copies: the
+    /// generation of each, by name.
     unable: HashMap<Arc<str>, u64>,
     /// For each usage file's id, the version that has reached all members that should keep a copy.
     settled: HashMap<u64, u64>,
 }
 
-/// One round of replicating usage files: which files are offered to which member, and what the members have replied.
+/// One round of replicating usage files: which files are offered to which member, and what the
+/// members have replied.
 #[derive(Debug, Default)]
 pub(super) struct OfferRound {
     /// The usage files to offer to each member for replication, the newest first.
@@ -62,16 +67,17 @@ pub(super) enum CopyState {
 #[derive(Debug)]
 struct OfferState {
     version: u64,
-    /// The number of members that have not confirmed this version of the usage file. `behind` counts those that have not confirmed the
-    /// version before it either.
+    /// The number of members that have not confirmed this version of the usage file. `behind`
+    /// counts those that have not confirmed the version before it either.
     lacking: usize,
     behind: usize,
     is_held_elsewhere: bool,
     may_be_removed: bool,
 }
 
-/// Returns the members that keep a usage file: the node whose counts it holds, and others by rendezvous hashing, in different regions where
-/// possible. All files of one node and day have the same keepers, so that a node sends its counts to few members.
+/// Returns the members that keep a usage file: the node whose counts it holds, and others by
+/// rendezvous hashing, in different regions where possible. All files of one node and day have the
+/// same keepers, so that a node sends its counts to few members.
 pub(super) fn keepers<'m>(name: &FileName, members: &'m [UsageMember]) -> Vec<&'m UsageMember> {
     let day = (name.begins / DAY).to_le_bytes();
     let mut ranked: Vec<_> = members.iter().collect();
@@ -161,8 +167,8 @@ impl CopyPlan {
         );
     }
 
-    /// Ends a round of replication, and notes the fully copied usage files. Returns the ids and versions of those that this node need not
-    /// keep.
+    /// Ends a round of replication, and notes the fully copied usage files. Returns the ids and
+    /// versions of those that this node need not keep.
     pub(super) fn end(&mut self, round: &OfferRound) -> Vec<(u64, u64)> {
         let settled = || round.files.iter().filter(|(_, state)| state.lacking == 0);
         self.settled

@@ -7,7 +7,8 @@ pub(super) const MINUTE: u64 = 60;
 pub(super) const HOUR: u64 = 60 * MINUTE;
 pub(super) const DAY: u64 = 24 * HOUR;
 
-/// The extension of usage files, which names their format. A release leaves files with another extension alone.
+/// The extension of usage files, which names their format. A release leaves files with another
+/// extension alone.
 const ENDING: &str = ".v1";
 
 #[derive(
@@ -29,7 +30,8 @@ const ENDING: &str = ".v1";
 pub(crate) enum Resolution {
     Day = 0,
     Hour = 1,
-    /// The resolution with usage counts for each minute. They are only by route, and in one file for each hour.
+    /// The resolution with usage counts for each minute. They are only by route, and in one file
+    /// for each hour.
     Minute = 2,
 }
 
@@ -68,7 +70,8 @@ impl Resolution {
         time - time % self.span()
     }
 
-    /// Returns the start time of the oldest usage file that is still retained at this resolution, in seconds since 1970.
+    /// Returns the start time of the oldest usage file that is still retained at this resolution,
+    /// in seconds since 1970.
     pub(super) fn kept_since(self, now: u64) -> u64 {
         let retention = match self {
             Self::Day => 400 * DAY,

@@ -1,5 +1,5 @@
-//! A map from 12-byte keys to numbers, replicated to all members. A merge keeps the greater number, so members can exchange updates in any
-//! order.
+//! A map from 12-byte keys to numbers, replicated to all members. A merge keeps the greater number,
+//! so members can exchange updates in any order.
 
 use super::messages::{ChangePosition, ChangedValues};
 use cluster::World;
@@ -9,19 +9,22 @@ use std::{
     sync::Arc,
 };
 
-/// The size of an encoded entry of the replicated map, in bytes: a 12-byte key and its 4-byte value.
+/// The size of an encoded entry of the replicated map, in bytes: a 12-byte key and its 4-byte
+/// value.
 const ENTRY_SIZE: usize = 16;
 
-/// The most changed entries of a replicated map, such as the last uses of API keys, that one reply to another member has.
+/// The most changed entries of a replicated map, such as the last uses of API keys, that one reply
+/// to another member has.
 const ANSWERED_MAX: usize = 100_000;
 
-/// The most members for which this node remembers how far it has fetched their changes to a replicated map, such as the last uses of API
-/// keys.
+/// The most members for which this node remembers how far it has fetched their changes to a
+/// replicated map, such as the last uses of API keys.
 const POSITIONS_MAX: usize = 1_024;
 
 pub(super) struct GreatestValues {
     path: Option<PathBuf>,
-    /// The greatest known value for each key of the replicated map, with the sequence number of the change that has set it.
+    /// The greatest known value for each key of the replicated map, with the sequence number of the
+    /// change that has set it.
     pub(super) values: BTreeMap<[u8; 12], (u32, u64)>,
     position: ChangePosition,
     saved_change: u64,
@@ -40,7 +43,8 @@ impl GreatestValues {
         }
     }
 
-    /// Loads the replicated map from disk. A damaged file counts as empty, because other members have the same values.
+    /// Loads the replicated map from disk. A damaged file counts as empty, because other members
+    /// have the same values.
     pub(super) fn load(&mut self, world: &dyn World) {
         self.position.run = world.random_u64();
         let stored = self
@@ -80,7 +84,8 @@ impl GreatestValues {
         }
     }
 
-    /// Raises a key's value in the replicated map to at least `value`, and returns the resulting value.
+    /// Raises a key's value in the replicated map to at least `value`, and returns the resulting
+    /// value.
     pub(super) fn add(&mut self, key: [u8; 12], value: u32) -> u32 {
         let known = self.values.get(&key).map_or(0, |(value, _)| *value);
         if value > known {

@@ -1,7 +1,9 @@
-//! Adds up usage rows by key for one page of a usage report, and keeps only a limited number of the lowest keys.
+//! Adds up usage rows by key for one page of a usage report, and keeps only a limited number of the
+//! lowest keys.
 //!
-//! All usage files are sorted in the same order, so a key is usually found at or shortly after the position that follows the previous key.
-//! New keys that do not sort last are buffered, and merged in as a batch.
+//! All usage files are sorted in the same order, so a key is usually found at or shortly after the
+//! position that follows the previous key. New keys that do not sort last are buffered, and merged
+//! in as a batch.
 
 use super::rows::{self, ROUTE_NUMBERS};
 use std::cmp::Ordering;
@@ -9,8 +11,8 @@ use std::cmp::Ordering;
 /// The most groups (rows of sums) in one page of a usage report.
 pub(super) const GROUPS_MAX: usize = 32_768;
 
-/// Unsorted usage rows are buffered until they take more than this many bytes plus a quarter of the size of the sorted keys. Then they are
-/// merged into the sorted rows.
+/// Unsorted usage rows are buffered until they take more than this many bytes plus a quarter of the
+/// size of the sorted keys. Then they are merged into the sorted rows.
 const WAITING_MIN: usize = 16 << 10;
 
 pub(super) struct GroupSums {
@@ -23,10 +25,12 @@ pub(super) struct GroupSums {
     starts: Vec<u32>,
     /// The summed usage counts, `width` of them for each row key.
     sums: Vec<u64>,
-    /// The index after that of the usage row key that was added last. The search for the next key starts there.
+    /// The index after that of the usage row key that was added last. The search for the next key
+    /// starts there.
     next: usize,
     waiting: Vec<u8>,
-    /// The greatest row key that this page of a usage report still takes. `None` unless greater keys are left for a later page.
+    /// The greatest row key that this page of a usage report still takes. `None` unless greater
+    /// keys are left for a later page.
     pub(super) ends_at: Option<Vec<u8>>,
 }
 
@@ -72,8 +76,8 @@ impl GroupSums {
         }
     }
 
-    /// Returns the index of a usage row key's sums, appending the key if it sorts last. `None` if the key is beyond this page of the
-    /// report, or if its row is buffered to be sorted in later.
+    /// Returns the index of a usage row key's sums, appending the key if it sorts last. `None` if
+    /// the key is beyond this page of the report, or if its row is buffered to be sorted in later.
     fn place(&mut self, key: &[u8], numbers: &[u8]) -> Option<usize> {
         if self.ends_at.as_deref().is_some_and(|end| key > end) {
             return None;
@@ -89,7 +93,8 @@ impl GroupSums {
         None
     }
 
-    /// Finds a usage row key by a binary search that first looks just after the key that was added last.
+    /// Finds a usage row key by a binary search that first looks just after the key that was added
+    /// last.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         let mut guesses = [0, 2, 8, 64]
@@ -108,7 +113,8 @@ impl GroupSums {
         Err(low)
     }
 
-    /// Appends a usage row key that is greater than all others, if this page of the report has room.
+    /// Appends a usage row key that is greater than all others, if this page of the report has
+    /// room.
     fn push(&mut self, key: &[u8]) -> Option<usize> {
         if self.len() == self.bound {
             let last = self.key(self.bound - 1).to_vec();
@@ -121,7 +127,8 @@ impl GroupSums {
         Some(self.len() - 1)
     }
 
-    /// Ends the page of a usage report at this row key, so that greater keys are not taken. An earlier end stays.
+    /// Ends the page of a usage report at this row key, so that greater keys are not taken. An
+    /// earlier end stays.
     pub(super) fn end_at(&mut self, key: &[u8]) {
         if self.ends_at.as_deref().is_none_or(|end| key < end) {
             self.ends_at = Some(key.into());

@@ -1,14 +1,17 @@
-//! Records when the cluster began to count usage and for which periods counts may be missing. This shows whether a report is complete.
+//! Records when the cluster began to count usage and for which periods counts may be missing. This
+//! shows whether a report is complete.
 //!
 //! Members exchange this history. Times are in seconds since 1970.
 
 use super::file_name::{DAY, Resolution};
 use serde::{Deserialize, Serialize};
 
-/// The name of the file in the usage directory that records since when usage was counted, and for which times counts may be missing.
+/// The name of the file in the usage directory that records since when usage was counted, and for
+/// which times counts may be missing.
 pub const HISTORY_FILE: &str = "history.json";
 
-/// The most time spans with possibly missing usage counts that are kept separately. Further ones are merged into one with the same cause.
+/// The most time spans with possibly missing usage counts that are kept separately. Further ones
+/// are merged into one with the same cause.
 const DOUBTS_MAX: usize = 500;
 
 /// The most seconds between the start of a node and the time at which its usage history begins.
@@ -17,8 +20,8 @@ const START_TAKES: u64 = 2;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
-    /// When the node's usage history begins, in seconds since 1970. The node knows of all usage files from then on, by itself or from a
-    /// member.
+    /// When the node's usage history begins, in seconds since 1970. The node knows of all usage
+    /// files from then on, by itself or from a member.
     pub began: u64,
     pub doubts: Vec<Doubt>,
 }
@@ -35,13 +38,16 @@ pub struct Doubt {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DoubtCause {
-    /// Usage counts may be missing because the node has started from a backup that was made at this time.
+    /// Usage counts may be missing because the node has started from a backup that was made at this
+    /// time.
     Restored(u64),
-    /// Usage counts may be missing because a member went away before it had passed its list of usage files to a node that had started
-    /// without any. The first value is when that node started. The second is when the member had started, by its own clock: a node of the
-    /// same name whose usage history begins later is a replacement, and knows nothing of those files.
+    /// Usage counts may be missing because a member went away before it had passed its list of
+    /// usage files to a node that had started without any. The first value is when that node
+    /// started. The second is when the member had started, by its own clock: a node of the same
+    /// name whose usage history begins later is a replacement, and knows nothing of those files.
     Unheard(u64, u64),
-    /// Usage counts are in doubt because the node's clock and that of another member were far apart.
+    /// Usage counts are in doubt because the node's clock and that of another member were far
+    /// apart.
     Clock,
     /// Usage was turned off at the node.
     Off,
@@ -64,8 +70,8 @@ impl Doubt {
 }
 
 impl History {
-    /// Returns the usage history for a node that starts from a backup, with the time since the backup marked as a possible gap. A backup
-    /// without a history has no usage counts at all.
+    /// Returns the usage history for a node that starts from a backup, with the time since the
+    /// backup marked as a possible gap. A backup without a history has no usage counts at all.
     pub fn restored(of_backup: Option<Self>, node: &str, made: u64, now: u64) -> Self {
         let from = of_backup.as_ref().map_or(0, |_| made);
         let mut history = of_backup.unwrap_or(Self {
@@ -100,8 +106,9 @@ impl History {
         }
     }
 
-    /// Whether the node with this name and usage history knows of the usage files for the time span of `doubt`, a possible gap in the
-    /// counts, so that the gap can be dismissed. Its clock is `behind` seconds behind that of the node that has recorded the gap.
+    /// Whether the node with this name and usage history knows of the usage files for the time span
+    /// of `doubt`, a possible gap in the counts, so that the gap can be dismissed. Its clock is
+    /// `behind` seconds behind that of the node that has recorded the gap.
     fn settles(&self, name: &str, behind: u64, doubt: &Doubt) -> bool {
         let has_begun = match doubt.cause {
             DoubtCause::Restored(made) => self.began <= made,
@@ -122,9 +129,10 @@ impl History {
                 .any(|own| own.overlaps(doubt.from, doubt.until))
     }
 
-    /// Merges another node's usage history (since when usage was counted, and its possible gaps); to be called once this node knows of all
-    /// usage files that the other one knows of. Each node is given with its name and the time by its clock: a new node whose clock is
-    /// behind must not pass for an old one.
+    /// Merges another node's usage history (since when usage was counted, and its possible gaps);
+    /// to be called once this node knows of all usage files that the other one knows of. Each node
+    /// is given with its name and the time by its clock: a new node whose clock is behind must not
+    /// pass for an old one.
     pub(super) fn merge(
         &mut self,
         (own_name, own_time): (&str, u64),

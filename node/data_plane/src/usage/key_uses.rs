@@ -9,15 +9,17 @@ use std::sync::Arc;
 
 pub(super) const KEY_USES_FILE: &str = "key-uses.v1";
 
-/// The most replies with changed entries, such as the last uses of API keys, that are fetched from one member in a row.
+/// The most replies with changed entries, such as the last uses of API keys, that are fetched from
+/// one member in a row.
 pub(super) const ANSWERS_MAX: usize = 32;
 
-/// The most last-use times that are kept for API keys which this node does not know; beyond it they are all forgotten. Some are kept
-/// because the records of new keys may still be on their way.
+/// The most last-use times that are kept for API keys which this node does not know; beyond it they
+/// are all forgotten. Some are kept because the records of new keys may still be on their way.
 const UNKNOWN_MAX: usize = 100_000;
 
 impl Usage {
-    /// Records when this node last used each API key, and tells the key registry of the uses at other nodes.
+    /// Records when this node last used each API key, and tells the key registry of the uses at
+    /// other nodes.
     pub(super) fn exchange_key_uses(&self, UsageState { key_uses, .. }: &mut UsageState) {
         let keys = &self.environment.keys;
         let mut count = 0;
@@ -44,7 +46,8 @@ impl Usage {
         state.key_uses.changes_after(known)
     }
 
-    /// Fetches the last uses of API keys from a member. If it does not answer, they are fetched another time.
+    /// Fetches the last uses of API keys from a member. If it does not answer, they are fetched
+    /// another time.
     pub(super) async fn fetch_key_uses(self: &Arc<Self>, member: &str) {
         for _ in 0..ANSWERS_MAX {
             let position = self.state.lock().await.key_uses.position_at(member);

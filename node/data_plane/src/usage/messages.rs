@@ -1,4 +1,5 @@
-//! The messages about usage statistics that cluster members exchange. A request has at most 12 KiB, and a reply at most 4 MiB.
+//! The messages about usage statistics that cluster members exchange. A request has at most 12 KiB,
+//! and a reply at most 4 MiB.
 
 use super::{blocks::FileVersion, file_name::Resolution};
 use prost::Message;
@@ -21,14 +22,16 @@ pub(super) enum Question {
     Scan(Scan),
     #[prost(message, tag = "5")]
     KeyUses(ChangePosition),
-    /// Announces that the named member is about to leave, so that its last uses of API keys and its list of usage files are fetched now.
+    /// Announces that the named member is about to leave, so that its last uses of API keys and its
+    /// list of usage files are fetched now.
     #[prost(string, tag = "6")]
     Leaving(String),
     #[prost(message, tag = "7")]
     Catalog(ChangePosition),
 }
 
-/// Offers a member the usage files of which it should keep copies. The member fetches those that it lacks.
+/// Offers a member the usage files of which it should keep copies. The member fetches those that it
+/// lacks.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Offer {
     #[prost(string, tag = "1")]
@@ -51,14 +54,15 @@ pub(super) struct OfferedFile {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct OfferReply {
-    /// The version that the member has of each offered usage file, 0 if none, or [`OfferReply::DECLINED`].
+    /// The version that the member has of each offered usage file, 0 if none, or
+    /// [`OfferReply::DECLINED`].
     #[prost(uint64, repeated, tag = "1")]
     pub(super) versions: Vec<u64>,
 }
 
 impl OfferReply {
-    /// The version number with which a member declines to keep a copy of an offered usage file, because the file has expired or is older
-    /// than files that the member has removed.
+    /// The version number with which a member declines to keep a copy of an offered usage file,
+    /// because the file has expired or is older than files that the member has removed.
     pub(super) const DECLINED: u64 = u64::MAX;
 }
 
@@ -66,10 +70,12 @@ impl OfferReply {
 pub(super) struct Fetch {
     #[prost(fixed64, tag = "1")]
     pub(super) id: u64,
-    /// The version of the usage file that the asking member has already. Only what follows it is sent.
+    /// The version of the usage file that the asking member has already. Only what follows it is
+    /// sent.
     #[prost(uint64, tag = "2")]
     pub(super) after: u64,
-    /// How many bytes of the usage file the asking member has already received beyond the version that it has.
+    /// How many bytes of the usage file the asking member has already received beyond the version
+    /// that it has.
     #[prost(uint64, tag = "3")]
     pub(super) received: u64,
 }
@@ -79,8 +85,8 @@ pub(super) struct Piece {
     /// The name of the requested usage file. Empty if there is no such file.
     #[prost(string, tag = "1")]
     pub(super) name: String,
-    /// The number of the usage file's first (base) version, which compaction changes. Fetched chunks fit together only while it stays the
-    /// same.
+    /// The number of the usage file's first (base) version, which compaction changes. Fetched
+    /// chunks fit together only while it stays the same.
     #[prost(uint64, tag = "2")]
     pub(super) base: u64,
     #[prost(bytes, tag = "3")]
@@ -98,7 +104,8 @@ pub(super) struct List {
     pub(super) from: u64,
     #[prost(uint64, tag = "3")]
     pub(super) until: u64,
-    /// Whether the reply may lack the latest usage counts. Otherwise the member first stores what it has counted until now.
+    /// Whether the reply may lack the latest usage counts. Otherwise the member first stores what
+    /// it has counted until now.
     #[prost(bool, tag = "4")]
     pub(super) may_lag: bool,
 }
@@ -116,7 +123,8 @@ pub(super) struct ListReply {
     /// The time by the member's clock. Version 0.2.0 sends none.
     #[prost(uint64, optional, tag = "4")]
     pub(super) now: Option<u64>,
-    /// The parts of the requested time span for which the member knows that usage counts may be missing, each as JSON.
+    /// The parts of the requested time span for which the member knows that usage counts may be
+    /// missing, each as JSON.
     #[prost(string, repeated, tag = "5")]
     pub(super) doubts: Vec<String>,
 }
@@ -138,7 +146,8 @@ pub(super) struct ListedFile {
     pub(super) is_damaged: bool,
 }
 
-/// Asks a member to add up the rows of some usage files, grouped by dimensions such as client or route, in the order of the groups' keys.
+/// Asks a member to add up the rows of some usage files, grouped by dimensions such as client or
+/// route, in the order of the groups' keys.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Scan {
     #[prost(fixed64, repeated, tag = "1")]
@@ -177,11 +186,12 @@ pub(super) struct ScanReply {
     pub(super) unreadable: Vec<u64>,
 }
 
-/// A cursor that says how far one member has read another member's numbered changes. The changes are those of the list of usage files, or
-/// of the times at which API keys were last used.
+/// A cursor that says how far one member has read another member's numbered changes. The changes
+/// are those of the list of usage files, or of the times at which API keys were last used.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct ChangePosition {
-    /// Identifies one start of the member's process. The sequence numbers of its changes to a replicated map begin again with each start.
+    /// Identifies one start of the member's process. The sequence numbers of its changes to a
+    /// replicated map begin again with each start.
     #[prost(fixed64, tag = "1")]
     pub(super) run: u64,
     #[prost(uint64, tag = "2")]
@@ -190,16 +200,17 @@ pub(super) struct ChangePosition {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ChangedValues {
-    /// The changed entries of a replicated map, such as the last uses of API keys, one after the other: each is a key of twelve bytes and
-    /// its value in four bytes.
+    /// The changed entries of a replicated map, such as the last uses of API keys, one after the
+    /// other: each is a key of twelve bytes and its value in four bytes.
     #[prost(bytes, tag = "1")]
     pub(super) entries: Vec<u8>,
     #[prost(message, required, tag = "2")]
     pub(super) position: ChangePosition,
     #[prost(bool, tag = "3")]
     pub(super) has_more: bool,
-    /// The member's usage history as JSON: since when it knows of all usage files, and when counts may be missing. This field and `now` are
-    /// set only in a reply with the list of usage files (the catalog).
+    /// The member's usage history as JSON: since when it knows of all usage files, and when counts
+    /// may be missing. This field and `now` are set only in a reply with the list of usage files
+    /// (the catalog).
     #[prost(string, tag = "4")]
     pub(super) history: String,
     #[prost(uint64, tag = "5")]

@@ -1,4 +1,5 @@
-//! The query of a usage report, and which usage files can answer it. All times are in seconds since 1970, and days are those of UTC.
+//! The query of a usage report, and which usage files can answer it. All times are in seconds since
+//! 1970, and days are those of UTC.
 
 use super::{
     file_name::{DAY, HOUR, Resolution},
@@ -61,13 +62,16 @@ pub struct UsageQuery {
     pub(crate) route: Option<String>,
     pub(crate) by: Vec<Dimension>,
     pub(super) resolution: Resolution,
-    /// The time span of the usage report, in whole minutes, hours or days, depending on its resolution.
+    /// The time span of the usage report, in whole minutes, hours or days, depending on its
+    /// resolution.
     pub(crate) time: Range<u64>,
     /// Set if the query asks for usage before this time, which is no longer kept.
     pub(super) expired_before: Option<u64>,
-    /// Whether the usage report's time span (`time`) is wider than the span between the two dates or times that the query asked for.
+    /// Whether the usage report's time span (`time`) is wider than the span between the two dates
+    /// or times that the query asked for.
     pub(super) is_widened: bool,
-    /// The column by which the top rows are chosen, if the usage report is a ranking instead of a page.
+    /// The column by which the top rows are chosen, if the usage report is a ranking instead of a
+    /// page.
     pub(crate) ranked_by: Option<Column>,
     pub(super) rows: usize,
     /// The key of the last row on the previous page of the usage report.
@@ -157,12 +161,14 @@ impl UsageQuery {
         })
     }
 
-    /// Whether the usage report's rows have latencies, which are counted by route and not by client.
+    /// Whether the usage report's rows have latencies, which are counted by route and not by
+    /// client.
     pub(crate) fn has_latency(&self) -> bool {
         self.client.is_none() && !self.by.contains(&Dimension::Client)
     }
 
-    /// Returns the request that asks a member to add up usage files for this query, with its list of files still empty.
+    /// Returns the request that asks a member to add up usage files for this query, with its list
+    /// of files still empty.
     pub(super) fn scan(&self) -> Scan {
         Scan {
             files: Vec::new(),
@@ -178,7 +184,8 @@ impl UsageQuery {
     }
 }
 
-/// Parses the `by` parameter. Returns the dimensions in the order of their declaration, which is that of the rows.
+/// Parses the `by` parameter. Returns the dimensions in the order of their declaration, which is
+/// that of the rows.
 fn dimensions(text: &str) -> Result<Vec<Dimension>, String> {
     let words: Vec<String> = text
         .split(',')

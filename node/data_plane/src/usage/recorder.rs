@@ -1,5 +1,5 @@
-//! Turns the workers' usage counts into the next version of the usage files that this process writes, and bounds the rows that a file can
-//! get.
+//! Turns the workers' usage counts into the next version of the usage files that this process
+//! writes, and bounds the rows that a file can get.
 
 use super::{
     blocks::{self, FileVersion},
@@ -22,8 +22,9 @@ use std::{
 };
 use strum::VariantArray;
 
-/// The maximum number of rows and of row key bytes in one usage file, for each of three kinds: clients with API keys, other clients, and
-/// callers of API versions. The limits are separate so that made-up names cannot crowd out real ones.
+/// The maximum number of rows and of row key bytes in one usage file, for each of three kinds:
+/// clients with API keys, other clients, and callers of API versions. The limits are separate so
+/// that made-up names cannot crowd out real ones.
 const ROOM: [(usize, usize); 3] = [(200_000, 8 << 20), (150_000, 8 << 20), (20_000, 1 << 20)];
 
 pub(super) struct Recorder {
@@ -49,11 +50,13 @@ struct OpenFile {
 
 struct ClientKey {
     key: Vec<u8>,
-    /// The index of the usage file's size limit in [`ROOM`] that this row key counts against. `None` for anonymous callers.
+    /// The index of the usage file's size limit in [`ROOM`] that this row key counts against.
+    /// `None` for anonymous callers.
     room: Option<usize>,
 }
 
-/// The usage counts that the workers have collected since the last recording: by client and route, and by API version.
+/// The usage counts that the workers have collected since the last recording: by client and route,
+/// and by API version.
 pub(super) struct Counted<P> {
     pub(super) pairs: P,
     pub(super) calls: Vec<(VersionName, Arc<str>, Calls)>,
@@ -77,8 +80,9 @@ impl Recorder {
         }
     }
 
-    /// Appends usage counts to the open usage files, as their next version. The counts belong to the time since the last call, so this has
-    /// to be called at the end of each minute at the latest.
+    /// Appends usage counts to the open usage files, as their next version. The counts belong to
+    /// the time since the last call, so this has to be called at the end of each minute at the
+    /// latest.
     pub(super) fn record(
         &mut self,
         counted: Counted<impl Iterator<Item = PairCounts>>,
@@ -167,7 +171,8 @@ impl Recorder {
             now,
         );
         if goes_on {
-            // Only a file without an end tells a report that its node was killed, so the next ones begin at once.
+            // Only a file without an end tells a report that its node was killed, so the next ones
+            // begin at once.
             for &resolution in Resolution::VARIANTS {
                 self.file(resolution, now, &random);
             }
@@ -214,8 +219,8 @@ impl Recorder {
 }
 
 impl OpenFile {
-    /// Adds a client's row to the usage file. Returns whether there was no room for the client, so that it was counted in the shared
-    /// overflow row.
+    /// Adds a client's row to the usage file. Returns whether there was no room for the client, so
+    /// that it was counted in the shared overflow row.
     fn add_client(&mut self, own: Option<&ClientKey>, route: &str, numbers: &[u64]) -> bool {
         let own = own.filter(|own| own.room.is_none_or(|kind| self.has_room(kind, &own.key)));
         match own {
@@ -254,8 +259,8 @@ impl OpenFile {
         );
     }
 
-    /// Whether the usage file already has this row key, or can take it within the size limit `ROOM[kind]`. A new key that fits is counted
-    /// against that limit.
+    /// Whether the usage file already has this row key, or can take it within the size limit
+    /// `ROOM[kind]`. A new key that fits is counted against that limit.
     fn has_room(&mut self, kind: usize, key: &[u8]) -> bool {
         let hash = self.hasher.hash_one(key);
         let (rows, bytes) = &mut self.used[kind];
@@ -287,8 +292,8 @@ impl OpenFile {
     }
 }
 
-/// Returns the usage row key for a client and a route. `None` for the clients that a worker has counted together because its table was
-/// full.
+/// Returns the usage row key for a client and a route. `None` for the clients that a worker has
+/// counted together because its table was full.
 fn client_key(client: &CountedClient, route: &str) -> Option<ClientKey> {
     let (name, room) = match client {
         CountedClient::Anonymous => ("", None),

@@ -1,4 +1,5 @@
-//! Makes a usage report for the whole cluster: asks all members which usage files they have, has each file read once, and adds up the sums.
+//! Makes a usage report for the whole cluster: asks all members which usage files they have, has
+//! each file read once, and adds up the sums.
 
 use super::{
     AskFailure, Usage, UsageState,
@@ -14,14 +15,16 @@ use futures_util::{StreamExt as _, stream};
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
-/// How long a member has to list its usage files for a report. `SCAN_TIMEOUT` is how long it has to read them.
+/// How long a member has to list its usage files for a report. `SCAN_TIMEOUT` is how long it has to
+/// read them.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most members that are asked at once for a usage report.
 const ASKED_MAX: usize = 32;
 
-/// The most usage files that one request asks a member to add up, so that the request fits into a message between members.
+/// The most usage files that one request asks a member to add up, so that the request fits into a
+/// message between members.
 const FILES_IN_SCAN: usize = 1_000;
 
 /// The most callers that a report on the use of API versions lists.
@@ -30,7 +33,8 @@ const CALLERS_MAX: usize = 100_000;
 #[derive(Debug, Default)]
 pub struct UsageReport {
     pub(crate) rows: Vec<UsageRow>,
-    /// The cursor for the next page of the usage report, to be passed as `after`. `None` on the last page.
+    /// The cursor for the next page of the usage report, to be passed as `after`. `None` on the
+    /// last page.
     pub next: Option<Vec<u8>>,
     /// If the usage report lists only the top rows: the number of all rows, and their sums.
     pub(crate) total: Option<(u64, [u64; CLIENT_NUMBERS])>,
@@ -39,8 +43,8 @@ pub struct UsageReport {
     pub(crate) silent: Vec<(Arc<str>, AskFailure)>,
 }
 
-/// One row of a usage report. Its strings are empty where the report is not grouped by them, and for requests without a client, a route or
-/// a version.
+/// One row of a usage report. Its strings are empty where the report is not grouped by them, and
+/// for requests without a client, a route or a version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct UsageRow {
     pub(crate) client: String,
@@ -51,8 +55,8 @@ pub(crate) struct UsageRow {
     pub(crate) time: Option<u64>,
     /// The row's value for each `Column`.
     pub(crate) numbers: [u64; CLIENT_NUMBERS],
-    /// The sum of the requests' latencies in microseconds, followed by the buckets of their latency histogram. Empty unless the usage
-    /// report is grouped by route alone.
+    /// The sum of the requests' latencies in microseconds, followed by the buckets of their latency
+    /// histogram. Empty unless the usage report is grouped by route alone.
     pub(crate) latency: Vec<u64>,
 }
 
@@ -66,7 +70,8 @@ pub struct VersionReport {
 pub struct CallerCalls {
     pub api: String,
     pub version: String,
-    /// The name of an API version's caller. Empty for the overflow row, which sums up the callers that were too many to count separately.
+    /// The name of an API version's caller. Empty for the overflow row, which sums up the callers
+    /// that were too many to count separately.
     pub caller: String,
     pub calls: u64,
     pub first: u64,
@@ -139,7 +144,8 @@ impl Usage {
         }
     }
 
-    /// Reports which callers have called which API version in all the days that are kept: at any node, or at this one.
+    /// Reports which callers have called which API version in all the days that are kept: at any
+    /// node, or at this one.
     pub async fn versions(self: &Arc<Self>, is_for_cluster: bool) -> VersionReport {
         let list = List {
             resolution: Resolution::Day.into(),
@@ -364,7 +370,8 @@ impl Usage {
         sums
     }
 
-    /// Sends each question about usage to its cluster member, and calls `take` with the answers in the order of the questions.
+    /// Sends each question about usage to its cluster member, and calls `take` with the answers in
+    /// the order of the questions.
     pub(super) async fn ask_each<T: prost::Message + Default>(
         self: &Arc<Self>,
         questions: Vec<(Arc<str>, Question)>,

@@ -43,7 +43,8 @@ impl TableColumn {
         }
     }
 
-    /// Returns the text of this column for a row of a usage report. Placeholder names that shoal makes up are in parentheses.
+    /// Returns the text of this column for a row of a usage report. Placeholder names that shoal
+    /// makes up are in parentheses.
     pub fn cell(self, row: &UsageTableRow) -> String {
         if let Some(name) = self.name(row) {
             return name.to_string();
@@ -78,8 +79,8 @@ impl TableColumn {
         }
     }
 
-    /// Returns the client, route or API version that this column shows for a row of a usage report. `None` for other columns, or if the row
-    /// has no such name.
+    /// Returns the client, route or API version that this column shows for a row of a usage report.
+    /// `None` for other columns, or if the row has no such name.
     fn name(self, row: &UsageTableRow) -> Option<&str> {
         let name = match self {
             Self::By(Dimension::Client) => &row.client,
@@ -138,9 +139,10 @@ fn csv_cells(row: &UsageTableRow, columns: &[TableColumn]) -> Vec<String> {
         .collect()
 }
 
-/// Escapes a name for CSV. A leading apostrophe keeps spreadsheets from reading it as a formula, a number, a date or a boolean, and
-/// distinguishes it from shoal's placeholder names. Some spreadsheets split even quoted cells at semicolons, so an apostrophe is also put
-/// after each semicolon.
+/// Escapes a name for CSV. A leading apostrophe keeps spreadsheets from reading it as a formula, a
+/// number, a date or a boolean, and distinguishes it from shoal's placeholder names. Some
+/// spreadsheets split even quoted cells at semicolons, so an apostrophe is also put after each
+/// semicolon.
 fn as_text(name: String) -> String {
     const MONTHS: [&str; 12] = [
         "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",

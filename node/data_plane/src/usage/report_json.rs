@@ -100,7 +100,8 @@ fn table_row(row: &UsageRow, by: &[Dimension]) -> UsageTableRow {
     }
 }
 
-/// The upper bound of the bucket that has this share of the requests, in milliseconds. `None` beyond the last bound.
+/// The upper bound of the bucket that has this share of the requests, in milliseconds. `None`
+/// beyond the last bound.
 fn percentile(buckets: &[u64], share: f64) -> Option<u64> {
     let wanted = buckets.iter().map(|count| *count as f64).sum::<f64>() * share;
     let mut counted = 0.0;

@@ -1,4 +1,5 @@
-//! Decides from the members' lists of usage files which member reads which file for a usage report, and what the report lacks.
+//! Decides from the members' lists of usage files which member reads which file for a usage report,
+//! and what the report lacks.
 
 use super::{
     catalog::{CLOCKS_APART_MAX, KnownFile},
@@ -14,21 +15,25 @@ pub(crate) enum MissingUsage {
     Expired {
         before: u64,
     },
-    /// The usage report covers more time than was asked for, from `since` on, because finer counts are not kept.
+    /// The usage report covers more time than was asked for, from `since` on, because finer counts
+    /// are not kept.
     Widened {
         since: u64,
     },
-    /// The node has removed its usage files from before the time `before`, for lack of room or because they had expired by its clock.
+    /// The node has removed its usage files from before the time `before`, for lack of room or
+    /// because they had expired by its clock.
     Dropped {
         node: Arc<str>,
         before: u64,
     },
-    /// The node was killed, or cannot be reached, and no member has its usage counts from after the time `after`.
+    /// The node was killed, or cannot be reached, and no member has its usage counts from after the
+    /// time `after`.
     Unfinished {
         node: Arc<str>,
         after: u64,
     },
-    /// A usage file of `node`, for the day or hour that starts at `begins`, is damaged or could not be read.
+    /// A usage file of `node`, for the day or hour that starts at `begins`, is damaged or could not
+    /// be read.
     Unreadable {
         node: Arc<str>,
         begins: u64,
@@ -38,8 +43,8 @@ pub(crate) enum MissingUsage {
         node: Arc<str>,
         why: String,
     },
-    /// Usage counts are lost: no member that answers has a certain known usage file, or its latest versions. The file is for the day or
-    /// hour that starts at `begins`.
+    /// Usage counts are lost: no member that answers has a certain known usage file, or its latest
+    /// versions. The file is for the day or hour that starts at `begins`.
     Lost {
         begins: u64,
     },
@@ -57,8 +62,8 @@ pub(super) struct ReportPlan {
     pub(super) missing: Vec<MissingUsage>,
 }
 
-/// Returns the reasons why a usage report may lack counts: known usage files that no member lists, the gaps and unreadable directories that
-/// members report, and clocks that are far apart.
+/// Returns the reasons why a usage report may lack counts: known usage files that no member lists,
+/// the gaps and unreadable directories that members report, and clocks that are far apart.
 pub(super) fn doubts(
     asked: &List,
     lists: &[(Arc<str>, ListReply)],
@@ -124,8 +129,8 @@ pub(super) fn doubts(
     missing
 }
 
-/// Decides which member reads each file of a usage report: one with the newest intact copy, and among those the one with the fewest to
-/// read.
+/// Decides which member reads each file of a usage report: one with the newest intact copy, and
+/// among those the one with the fewest to read.
 pub(super) fn plan(asked: &List, lists: Vec<(Arc<str>, ListReply)>) -> ReportPlan {
     let mut plan = ReportPlan::default();
     let mut copies = BTreeMap::<u64, Vec<(Arc<str>, ListedFile)>>::new();

@@ -1,25 +1,30 @@
-//! The encoding of usage rows, each a key with its counts, and the addition of rows that have the same key.
+//! The encoding of usage rows, each a key with its counts, and the addition of rows that have the
+//! same key.
 //!
-//! A key is one byte that identifies its table, followed by strings separated by zero bytes, so that the rows of one client sort together.
+//! A key is one byte that identifies its table, followed by strings separated by zero bytes, so
+//! that the rows of one client sort together.
 
 use crate::{telemetry::usage_counts::LATENCY_BUCKETS, world::yielding};
 use prost::encoding::encode_varint;
 use std::borrow::Cow;
 
-/// The key prefix of the usage rows by client and route. Their columns are requests, refused ones, errors, bytes in, bytes out and cost.
+/// The key prefix of the usage rows by client and route. Their columns are requests, refused ones,
+/// errors, bytes in, bytes out and cost.
 pub(super) const CLIENTS: u8 = b'c';
-/// The key prefix of the usage rows by route, and also by minute in a file with counts for each minute. After the columns of `CLIENTS` come
-/// the sum of latencies in microseconds, and their histogram buckets.
+/// The key prefix of the usage rows by route, and also by minute in a file with counts for each
+/// minute. After the columns of `CLIENTS` come the sum of latencies in microseconds, and their
+/// histogram buckets.
 pub(super) const ROUTES: u8 = b'r';
-/// The key prefix of the usage rows by API, version and caller. Their columns are the number of calls, the time of the last call in seconds
-/// since 1970, and the time of the first call as [`inverted`] seconds.
+/// The key prefix of the usage rows by API, version and caller. Their columns are the number of
+/// calls, the time of the last call in seconds since 1970, and the time of the first call as
+/// [`inverted`] seconds.
 pub(super) const VERSIONS: u8 = b'v';
 
 pub(super) const CLIENT_NUMBERS: usize = 6;
 pub(super) const ROUTE_NUMBERS: usize = CLIENT_NUMBERS + 1 + LATENCY_BUCKETS;
 
-/// The client name of the overflow row in usage files, for all clients that were too many to count separately. Callers without a client
-/// have an empty name.
+/// The client name of the overflow row in usage files, for all clients that were too many to count
+/// separately. Callers without a client have an empty name.
 pub(super) const OTHERS: &str = "\u{1}";
 
 /// The longest stored name, in bytes. Longer names are truncated.
@@ -33,13 +38,14 @@ pub(super) fn number_count(table: u8) -> usize {
     }
 }
 
-/// Subtracts a time from 2⁴⁰, so that the earliest time becomes the greatest number. Applied again, it restores the time.
+/// Subtracts a time from 2⁴⁰, so that the earliest time becomes the greatest number. Applied again,
+/// it restores the time.
 pub(super) fn inverted(seconds: u64) -> u64 {
     (1_u64 << 40).saturating_sub(seconds)
 }
 
-/// Returns a name as usage files store it: truncated, and with control characters replaced, which separate strings and would act on
-/// terminals.
+/// Returns a name as usage files store it: truncated, and with control characters replaced, which
+/// separate strings and would act on terminals.
 pub(super) fn stored_name(name: &str) -> Cow<'_, str> {
     if name.len() <= NAME_MAX && name.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return name.into();
@@ -70,7 +76,8 @@ pub(super) fn key(table: u8, texts: &[&str]) -> Vec<u8> {
     key
 }
 
-/// Splits a usage row's key, without the leading byte that names its table, into its first string and the rest.
+/// Splits a usage row's key, without the leading byte that names its table, into its first string
+/// and the rest.
 pub(super) fn split(texts: &[u8]) -> (&[u8], &[u8]) {
     memchr::memchr(0, texts).map_or((texts, &[]), |at| (&texts[..at], &texts[at + 1..]))
 }
@@ -143,7 +150,8 @@ pub(super) fn add(table: u8, sums: &mut [u64], mut numbers: &[u8]) {
     }
 }
 
-/// Sorts encoded usage rows by key, and visits each key once with the sums of its rows' numbers. `table` returns the table of a key.
+/// Sorts encoded usage rows by key, and visits each key once with the sums of its rows' numbers.
+/// `table` returns the table of a key.
 pub(super) fn sum_sorted(
     rows: &[u8],
     table: impl Fn(&[u8]) -> u8,

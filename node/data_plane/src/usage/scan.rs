@@ -1,8 +1,9 @@
-//! Adds up the rows of some usage files by group, as SQL's `GROUP BY` does, one page of a usage report at a time.
+//! Adds up the rows of some usage files by group, as SQL's `GROUP BY` does, one page of a usage
+//! report at a time.
 //!
-//! A group's key is client, route, version and time, separated by zero bytes. A part is empty unless the report is grouped by it. A page
-//! has the first groups after a given key. So the pages of all members can be added up, and memory does not grow with the number of
-//! clients.
+//! A group's key is client, route, version and time, separated by zero bytes. A part is empty
+//! unless the report is grouped by it. A page has the first groups after a given key. So the pages
+//! of all members can be added up, and memory does not grow with the number of clients.
 
 use super::{
     blocks::{self, BlockHead, Unpacker},
@@ -41,7 +42,8 @@ pub(super) fn scan(store: &mut UsageStore, scan: &Scan) -> ScanReply {
     }
 }
 
-/// Adds the rows of one usage file to `sums`. Returns whether the file is intact, or `None` if it is not there.
+/// Adds the rows of one usage file to `sums`. Returns whether the file is intact, or `None` if it
+/// is not there.
 fn scan_file(
     store: &UsageStore,
     id: u64,
@@ -81,18 +83,21 @@ fn scan_file(
     Some(is_intact && end == content.length() && !file.is_damaged)
 }
 
-/// Whether the keys by which a usage report is grouped begin like those of the stored usage rows, so that both sort alike.
+/// Whether the keys by which a usage report is grouped begin like those of the stored usage rows,
+/// so that both sort alike.
 fn is_in_order(scan: &Scan) -> bool {
     scan.table as u8 == VERSIONS || Dimension::Client.is_in(scan.by)
 }
 
-/// Splits a usage row's key into the leading byte that names its table, and the first string after that byte.
+/// Splits a usage row's key into the leading byte that names its table, and the first string after
+/// that byte.
 fn first_text(key: &[u8]) -> Option<(u8, &[u8])> {
     key.split_first()
         .map(|(table, texts)| (*table, rows::split(texts).0))
 }
 
-/// Whether a block of a usage file may have rows for the requested page of a report. Other blocks are not decompressed.
+/// Whether a block of a usage file may have rows for the requested page of a report. Other blocks
+/// are not decompressed.
 fn may_have_groups(head: &BlockHead, scan: &Scan, ends_at: Option<&[u8]>) -> bool {
     let table = scan.table as u8;
     let (first, last) = match &scan.client {
@@ -109,7 +114,8 @@ fn may_have_groups(head: &BlockHead, scan: &Scan, ends_at: Option<&[u8]>) -> boo
     !is_before && !is_after
 }
 
-/// Writes the key under which a report sums up this usage row into `group`. `None` if the filters of `scan` exclude the row.
+/// Writes the key under which a report sums up this usage row into `group`. `None` if the filters
+/// of `scan` exclude the row.
 #[inline]
 fn write_group(
     group: &mut Vec<u8>,
@@ -175,8 +181,8 @@ fn write_group(
     Some(())
 }
 
-/// Encodes the start of the minute, hour, day or month that `time` is grouped into, in eight bytes. Empty if the scan does not group by
-/// time.
+/// Encodes the start of the minute, hour, day or month that `time` is grouped into, in eight bytes.
+/// Empty if the scan does not group by time.
 fn time_of_group(scan: &Scan, time: u64) -> Vec<u8> {
     let begins = match Dimension::VARIANTS
         .iter()

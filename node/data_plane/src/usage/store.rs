@@ -1,6 +1,8 @@
-//! Writes, reads and compacts a node's usage files, both its own and its copies of other nodes' files, and keeps them within their limits.
+//! Writes, reads and compacts a node's usage files, both its own and its copies of other nodes'
+//! files, and keeps them within their limits.
 //!
-//! A file is held in memory if there is no `state_dir`, or while it cannot be written to disk. Every call may block.
+//! A file is held in memory if there is no `state_dir`, or while it cannot be written to disk.
+//! Every call may block.
 
 use super::{
     blocks::{self, FileContent, FileVersion, Unpacker},
@@ -26,12 +28,15 @@ pub(super) const FILE_SIZE_MAX: usize = 64 << 20;
 
 const PIECE_SIZE: u64 = 1 << 20;
 
-/// A usage file is compacted once this many versions have been appended to its first (base) version.
+/// A usage file is compacted once this many versions have been appended to its first (base)
+/// version.
 const VERSIONS_MAX: usize = 240;
-/// A usage file is also compacted once its appended versions take more bytes than both its base version and this.
+/// A usage file is also compacted once its appended versions take more bytes than both its base
+/// version and this.
 const COMPACTED_SIZE_MIN: u64 = 256 << 10;
 
-/// The number of maintenance rounds that pass before the usage files of another expired day are removed. This equals one hour of uptime.
+/// The number of maintenance rounds that pass before the usage files of another expired day are
+/// removed. This equals one hour of uptime.
 pub(super) const EXPIRY_ROUNDS: u64 = 720;
 
 /// The name of the file that stores [`UsageStore::dropped_before`].
@@ -44,9 +49,11 @@ pub(super) struct UsageStore {
     /// Why the usage directory cannot be read.
     pub(super) unopened: Option<String>,
     pub(super) files: BTreeMap<u64, StoredFile>,
-    /// For each resolution, the time before which usage files were removed, for their age or for lack of room.
+    /// For each resolution, the time before which usage files were removed, for their age or for
+    /// lack of room.
     pub(super) dropped_before: [u64; 3],
-    /// Calls of [`Self::maintain`] since the start, or since the usage files of an expired day were last removed.
+    /// Calls of [`Self::maintain`] since the start, or since the usage files of an expired day were
+    /// last removed.
     rounds: u64,
     pub(super) trouble: Option<String>,
 }
@@ -84,7 +91,8 @@ impl StoredFile {
         self.version.number + 1 - self.ends.len() as u64
     }
 
-    /// Returns the version number of the usage file that other members can rely on: the newest, or 0 if the file is damaged.
+    /// Returns the version number of the usage file that other members can rely on: the newest, or
+    /// 0 if the file is damaged.
     pub(super) fn intact_version(&self) -> u64 {
         if self.is_damaged {
             0
@@ -119,7 +127,8 @@ impl UsageStore {
         }
     }
 
-    /// Finds the usage files from before the node's start. Returns `false` if it has done so before, or cannot yet.
+    /// Finds the usage files from before the node's start. Returns `false` if it has done so
+    /// before, or cannot yet.
     pub(super) fn open(&mut self) -> bool {
         if self.is_opened {
             return false;
@@ -166,7 +175,8 @@ impl UsageStore {
         self.is_opened
     }
 
-    /// Returns the error for a file that may not be read. It must not be replaced like one that is damaged or absent.
+    /// Returns the error for a file that may not be read. It must not be replaced like one that is
+    /// damaged or absent.
     fn denial(&self, path: &Path) -> Option<io::Error> {
         let error = self
             .disk
@@ -176,7 +186,8 @@ impl UsageStore {
         Some(io::Error::other(format!("{}: {error}", path.display())))
     }
 
-    /// Finds the versions of a usage file on the disk. A version that a crash has cut short is left out.
+    /// Finds the versions of a usage file on the disk. A version that a crash has cut short is left
+    /// out.
     fn open_file(&mut self, path: &Path, name: FileName) {
         let mut stored = StoredFile::new(name);
         let content = self
@@ -231,8 +242,9 @@ impl UsageStore {
             .join(name.to_string()))
     }
 
-    /// Appends whole versions to a usage file, or replaces it if they begin with a base version, which includes all earlier counts. Returns
-    /// `false`, and changes nothing, if they are damaged or do not follow what the file has.
+    /// Appends whole versions to a usage file, or replaces it if they begin with a base version,
+    /// which includes all earlier counts. Returns `false`, and changes nothing, if they are damaged
+    /// or do not follow what the file has.
     pub(super) fn add(&mut self, name: &FileName, bytes: Vec<u8>) -> bool {
         let Some(versions) = whole_versions(&bytes) else {
             return false;
@@ -299,8 +311,8 @@ impl UsageStore {
         written
     }
 
-    /// Returns the next chunk of a usage file for a member that fetches what it lacks. Empty if there is nothing newer, or it cannot be
-    /// read.
+    /// Returns the next chunk of a usage file for a member that fetches what it lacks. Empty if
+    /// there is nothing newer, or it cannot be read.
     pub(super) fn piece(&self, fetch: &Fetch) -> Piece {
         let Some(file) = self
             .files
@@ -329,7 +341,8 @@ impl UsageStore {
         }
     }
 
-    /// Whether the store accepts a usage file with this start time: it has not expired, and is not older than files that were removed.
+    /// Whether the store accepts a usage file with this start time: it has not expired, and is not
+    /// older than files that were removed.
     pub(super) fn takes(&self, resolution: Resolution, begins: u64, now: u64) -> bool {
         begins >= self.dropped_before[resolution as usize].max(resolution.kept_since(now))
     }
@@ -345,8 +358,8 @@ impl UsageStore {
         }
     }
 
-    /// Removes usage files that are too old or exceed the storage limits, compacts files, and writes those that could not be written
-    /// before.
+    /// Removes usage files that are too old or exceed the storage limits, compacts files, and
+    /// writes those that could not be written before.
     pub(super) fn maintain(&mut self, size: u64, now: u64) {
         let dropped_before = self.dropped_before;
         self.expire(now);
@@ -391,8 +404,8 @@ impl UsageStore {
             .collect()
     }
 
-    /// Removes expired usage files. Daily files are removed one day at a time, and none in the node's first hour, so that a clock that
-    /// jumps ahead deletes little.
+    /// Removes expired usage files. Daily files are removed one day at a time, and none in the
+    /// node's first hour, so that a clock that jumps ahead deletes little.
     fn expire(&mut self, now: u64) {
         let expired = self
             .ids(|file| !file.is_open && file.name.begins < file.name.resolution.kept_since(now));
@@ -459,8 +472,8 @@ impl UsageStore {
             .and_modify(|file| file.is_damaged = true);
     }
 
-    /// Removes the oldest usage files until the store fits `size`. Counts by hour and minute may take only half of it, because bills are
-    /// made from daily counts.
+    /// Removes the oldest usage files until the store fits `size`. Counts by hour and minute may
+    /// take only half of it, because bills are made from daily counts.
     fn make_room(&mut self, size: u64) {
         let size = if self.directory.is_some() {
             size
@@ -495,7 +508,8 @@ impl UsageStore {
         }
     }
 
-    /// Removes a usage file and records its time as dropped, so that usage reports for that time say that counts are missing.
+    /// Removes a usage file and records its time as dropped, so that usage reports for that time
+    /// say that counts are missing.
     fn drop_file(&mut self, id: u64) {
         if let Some(StoredFile { name, .. }) = self.files.get(&id) {
             let dropped = &mut self.dropped_before[name.resolution as usize];
@@ -505,7 +519,8 @@ impl UsageStore {
     }
 }
 
-/// Returns the file versions in `bytes`, each with its end offset. `None` unless the bytes are one or more intact versions in a row.
+/// Returns the file versions in `bytes`, each with its end offset. `None` unless the bytes are one
+/// or more intact versions in a row.
 fn whole_versions(bytes: &[u8]) -> Option<Vec<(FileVersion, u64)>> {
     let content = FileContent::Memory(bytes);
     let mut versions = Vec::<(FileVersion, u64)>::new();

@@ -1,4 +1,5 @@
-//! The background task for usage: stores the counts every five seconds, replicates the files, and hands them over when the node leaves.
+//! The background task for usage: stores the counts every five seconds, replicates the files, and
+//! hands them over when the node leaves.
 
 use super::{
     Usage, UsageState,
@@ -23,18 +24,20 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How often usage counts are stored. The interval divides a minute, and they are stored at clock times that are multiples of it.
+/// How often usage counts are stored. The interval divides a minute, and they are stored at clock
+/// times that are multiples of it.
 const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the times at which API keys were last used are fetched from a member.
 const KEY_USE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The number of recording rounds between two saves of the catalog and of the last uses of API keys. With few keys, their uses are saved in
-/// each round.
+/// The number of recording rounds between two saves of the catalog and of the last uses of API
+/// keys. With few keys, their uses are saved in each round.
 const SAVE_ROUNDS: u64 = 6;
 const FEW_KEYS: usize = 10_000;
 
-/// How long a leaving node waits for its disk to store the last usage counts, and for a member to answer its notice of leaving.
+/// How long a leaving node waits for its disk to store the last usage counts, and for a member to
+/// answer its notice of leaving.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a leaving node waits for other members to take its usage files.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +65,8 @@ impl BackgroundTask for Usage {
 }
 
 impl Usage {
-    /// Stores the last usage counts before the node stops. Returns `false` if the disk does not answer.
+    /// Stores the last usage counts before the node stops. Returns `false` if the disk does not
+    /// answer.
     pub async fn store_last(self: &Arc<Self>) -> bool {
         let stored = self.with_state(|usage, state| {
             usage.record(state, true);
@@ -71,7 +75,8 @@ impl Usage {
         timeout(STORE_TIMEOUT, stored).await.is_ok()
     }
 
-    /// Stores the last usage counts at shutdown, and waits until the remaining members have all usage files.
+    /// Stores the last usage counts at shutdown, and waits until the remaining members have all
+    /// usage files.
     pub async fn finish(self: &Arc<Self>) {
         if !self.store_last().await || self.environment.peers.is_none() {
             return;
@@ -145,7 +150,8 @@ impl Usage {
         }
     }
 
-    /// Saves the list of known usage files and the last uses of API keys, as far as they have changed. Blocks.
+    /// Saves the list of known usage files and the last uses of API keys, as far as they have
+    /// changed. Blocks.
     fn save_lists(&self, state: &mut UsageState, is_whole: bool) {
         let world = &*self.environment.world;
         let keys = &self.environment.keys;
@@ -169,7 +175,8 @@ impl Usage {
             round += 1;
             self.with_state(move |usage, state| {
                 yielding::run(|| {
-                    // First, so that members which have the version before the next one need not fetch a compacted file whole.
+                    // First, so that members which have the version before the next one need not
+                    // fetch a compacted file whole.
                     state
                         .store
                         .maintain((usage.environment.settings)().size_max, usage.now());

@@ -49,7 +49,8 @@ impl CountingNode {
         }
     }
 
-    /// Counts one request for each pair of client and route. Clients that begin with `key` have API keys.
+    /// Counts one request for each pair of client and route. Clients that begin with `key` have API
+    /// keys.
     fn count(
         &mut self,
         now: u64,

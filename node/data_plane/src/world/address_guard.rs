@@ -1,7 +1,9 @@
-//! Blocks connections to the node's own ports and to metadata services, for everything that a configuration document defines.
+//! Blocks connections to the node's own ports and to metadata services, for everything that a
+//! configuration document defines.
 //!
-//! The configuration parser refuses such addresses if they are written literally. This guard covers those that are learnt later: from DNS,
-//! from Kubernetes, from an issuer's OpenID configuration or from a Redis redirect. It runs for each new connection, not for each request.
+//! The configuration parser refuses such addresses if they are written literally. This guard covers
+//! those that are learnt later: from DNS, from Kubernetes, from an issuer's OpenID configuration or
+//! from a Redis redirect. It runs for each new connection, not for each request.
 
 use arc_swap::ArcSwapOption;
 use cluster::{Disk, lock};
@@ -29,14 +31,17 @@ type PartOfDocument = (ConnectingPart, Box<str>);
 
 const REMOVED_MAX: usize = 1024;
 
-/// Checks which addresses a part of the configuration, such as a service, may connect to. All clones use the live configuration, because
-/// connections outlive reloads, and a reload may change the allowed addresses or move the part to another document.
+/// Checks which addresses a part of the configuration, such as a service, may connect to. All
+/// clones use the live configuration, because connections outlive reloads, and a reload may change
+/// the allowed addresses or move the part to another document.
 #[derive(Clone, Default)]
 pub struct AddressGuard {
     gateway: Arc<ArcSwapOption<GatewayConfig>>,
-    /// The parts that were removed last, each with its document. Requests in flight may still connect for them.
+    /// The parts that were removed last, each with its document. Requests in flight may still
+    /// connect for them.
     removed: Arc<Mutex<VecDeque<PartOfDocument>>>,
-    /// The part of the configuration that connects. `None` for the node's own connections, which are not restricted.
+    /// The part of the configuration that connects. `None` for the node's own connections, which
+    /// are not restricted.
     part: Option<ConnectingPart>,
 }
 
@@ -76,13 +81,14 @@ impl AddressGuard {
         self.check(|allowances, document| allowances.check_address(document, address))
     }
 
-    /// Checks that a connection to a host name is allowed. It is for connections through a proxy, where the proxy resolves the name.
+    /// Checks that a connection to a host name is allowed. It is for connections through a proxy,
+    /// where the proxy resolves the name.
     pub(crate) fn check_host(&self, host: &str, port: u16) -> io::Result<()> {
         self.check(|allowances, document| allowances.check_host(document, host, port))
     }
 
-    /// Checks that a connection to a Unix socket is allowed. The path may have become a symbolic link since the configuration document was
-    /// checked.
+    /// Checks that a connection to a Unix socket is allowed. The path may have become a symbolic
+    /// link since the configuration document was checked.
     pub(crate) fn check_socket(&self, path: &Path, disk: &dyn Disk) -> io::Result<()> {
         self.check(|allowances, document| {
             allowances.check_path(document, path, &|path| disk.real_path(path))
@@ -107,7 +113,8 @@ impl AddressGuard {
             _ => None,
         };
         let allowances = of_objects.unwrap_or(&gateway.config.allowances);
-        // Nearly every address is open to all documents, and then the part need not be searched for.
+        // Nearly every address is open to all documents, and then the part need not be searched
+        // for.
         if decide(allowances, ANY_DOCUMENT).is_ok() {
             return Ok(());
         }
@@ -124,7 +131,8 @@ impl AddressGuard {
         })
     }
 
-    /// Returns the document that defines a part or did so last, or `None` if the node's own file does.
+    /// Returns the document that defines a part or did so last, or `None` if the node's own file
+    /// does.
     fn document_of(&self, part: &ConnectingPart, gateway: &GatewayConfig) -> Option<Box<str>> {
         match parts(gateway).find(|(own, _)| own == part) {
             Some((_, document)) => document.map(Box::from),
@@ -141,7 +149,8 @@ impl AddressGuard {
     }
 }
 
-/// A document name that no configuration document has. With it, a connection may go only to addresses that all documents may connect to.
+/// A document name that no configuration document has. With it, a connection may go only to
+/// addresses that all documents may connect to.
 const ANY_DOCUMENT: &str = "";
 
 /// Returns the named parts, each with its document.

@@ -1,7 +1,8 @@
-//! The threads that run blocking work: tokio's blocking pool, one thread for each [`WorkQueue`], and a spare thread that is used when the
-//! operating system refuses to start more threads.
+//! The threads that run blocking work: tokio's blocking pool, one thread for each [`WorkQueue`],
+//! and a spare thread that is used when the operating system refuses to start more threads.
 //!
-//! The blocking threads of background tasks end after 50 ms without work, so that the allocator can reuse their memory pages.
+//! The blocking threads of background tasks end after 50 ms without work, so that the allocator can
+//! reuse their memory pages.
 
 use arc_swap::ArcSwapOption;
 use cluster::{WorkQueue, lock};
@@ -16,8 +17,8 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 
-/// How long the blocking thread pool is avoided after it has failed to start a thread. Each such try prints a panic, and leaves an entry in
-/// the pool's queue.
+/// How long the blocking thread pool is avoided after it has failed to start a thread. Each such
+/// try prints a panic, and leaves an entry in the pool's queue.
 const POOL_PAUSE: Duration = Duration::from_secs(60);
 
 pub(super) type BlockingJob = Box<dyn FnOnce() + Send>;
@@ -26,8 +27,9 @@ pub(super) type BlockingJob = Box<dyn FnOnce() + Send>;
 pub(super) struct BlockingThreads {
     /// The thread of each work queue. `None` if the system could not start it.
     of_queues: [OnceLock<Option<SerialThread>>; 5],
-    /// The spare thread that runs blocking jobs when the operating system refuses to start more threads. It is started with the first job,
-    /// because it could not be started by the time it is needed.
+    /// The spare thread that runs blocking jobs when the operating system refuses to start more
+    /// threads. It is started with the first job, because it could not be started by the time it is
+    /// needed.
     spare: OnceLock<Option<SerialThread>>,
     pool_paused_until: ArcSwapOption<Instant>,
 }
@@ -47,7 +49,8 @@ impl BlockingThreads {
         {
             return spare.run(work).await;
         }
-        // tokio panics if its pool has no thread and gets none. It keeps the job all the same, and runs it once it has one.
+        // tokio panics if its pool has no thread and gets none. It keeps the job all the same, and
+        // runs it once it has one.
         let work = Arc::new(Mutex::new(Some(work)));
         match catch_unwind(AssertUnwindSafe(|| {
             tokio::task::spawn_blocking(unless_taken(work.clone()))
@@ -115,8 +118,8 @@ impl SerialThread {
     }
 }
 
-/// Returns a job that runs `work`, unless another job made from the same `work` has already taken it. The lock is held while `work` runs,
-/// so that neither job ends before the work is done.
+/// Returns a job that runs `work`, unless another job made from the same `work` has already taken
+/// it. The lock is held while `work` runs, so that neither job ends before the work is done.
 fn unless_taken(work: Arc<Mutex<Option<BlockingJob>>>) -> impl FnOnce() + Send {
     move || {
         let mut left = lock(&work);

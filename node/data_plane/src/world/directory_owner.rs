@@ -1,6 +1,7 @@
 //! Gives the files that root creates in a node's `state_dir` to the owner of that directory.
 //!
-//! Only what has just been created changes its owner, and only inside the real directory, so a link there gains its owner nothing.
+//! Only what has just been created changes its owner, and only inside the real directory, so a link
+//! there gains its owner nothing.
 
 use std::{
     fs::{File, OpenOptions},
@@ -12,7 +13,8 @@ use std::{
 
 const ROOT: u32 = 0;
 
-/// The real path of the directory, its user and its group. Unset unless it exists and belongs to another user than root.
+/// The real path of the directory, its user and its group. Unset unless it exists and belongs to
+/// another user than root.
 #[derive(Default)]
 pub(super) struct DirectoryOwner(OnceLock<(PathBuf, u32, u32)>);
 

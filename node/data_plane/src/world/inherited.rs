@@ -1,7 +1,8 @@
-//! The listening sockets that a service manager has passed to the process, as systemd does for `shoal.socket`.
+//! The listening sockets that a service manager has passed to the process, as systemd does for
+//! `shoal.socket`.
 //!
-//! Each socket is used by the listener whose `bind` setting matches the socket's address. Listeners get duplicated file descriptors, so
-//! that a reload cannot close the inherited socket.
+//! Each socket is used by the listener whose `bind` setting matches the socket's address. Listeners
+//! get duplicated file descriptors, so that a reload cannot close the inherited socket.
 
 use socket2::Socket;
 use std::{io, net::SocketAddr};
@@ -24,7 +25,8 @@ pub struct UnfitSocket {
 }
 
 impl InheritedSockets {
-    /// Reads `LISTEN_FDS` and `LISTEN_PID`, and removes them from the environment. To be called once, before any thread is started.
+    /// Reads `LISTEN_FDS` and `LISTEN_PID`, and removes them from the environment. To be called
+    /// once, before any thread is started.
     pub fn take() -> Self {
         let mut passed = listenfd::ListenFd::from_env();
         let mut all = Self::default();
@@ -53,8 +55,8 @@ impl InheritedSockets {
         self.sockets.iter().map(|(address, _)| *address)
     }
 
-    /// Finds an inherited socket that fits none of the `configured` addresses. Nothing would accept its connections, and its callers would
-    /// hang.
+    /// Finds an inherited socket that fits none of the `configured` addresses. Nothing would accept
+    /// its connections, and its callers would hang.
     pub fn find_unfit(&self, configured: &[SocketAddr]) -> Option<UnfitSocket> {
         if let Some(descriptor) = self.unusable.first() {
             return Some(UnfitSocket {

@@ -1,4 +1,5 @@
-//! Takes the place of `page_cache.rs` on systems other than Linux, where all files are read by the threads for blocking work.
+//! Takes the place of `page_cache.rs` on systems other than Linux, where all files are read by the
+//! threads for blocking work.
 
 use std::{
     fs::File,

@@ -1,4 +1,5 @@
-//! File operations that fail instead of waiting for a disk, so that a worker thread may run them. They need Linux 5.12.
+//! File operations that fail instead of waiting for a disk, so that a worker thread may run them.
+//! They need Linux 5.12.
 
 use rustix::{
     fs::{CWD, Mode, OFlags, ResolveFlags, fstatfs, openat2},
@@ -12,7 +13,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The numbers by which statfs(2) names ext4, XFS, Btrfs, F2FS, tmpfs, overlayfs, SquashFS and EROFS.
+/// The numbers by which statfs(2) names ext4, XFS, Btrfs, F2FS, tmpfs, overlayfs, SquashFS and
+/// EROFS.
 const LOCAL_FILE_SYSTEMS: [u32; 8] = [
     0xef53,
     0x5846_5342,
@@ -24,7 +26,8 @@ const LOCAL_FILE_SYSTEMS: [u32; 8] = [
     0xe0f5_e1e2,
 ];
 
-/// Whether the other functions here are safe for a file. NFS and FUSE may ask a server although its pages are cached. Blocks.
+/// Whether the other functions here are safe for a file. NFS and FUSE may ask a server although its
+/// pages are cached. Blocks.
 pub(super) fn is_local(file: &File) -> bool {
     fstatfs(file).is_ok_and(|system| LOCAL_FILE_SYSTEMS.contains(&(system.f_type as u32)))
 }
@@ -54,7 +57,8 @@ pub(super) fn real_path(path: &Path) -> io::Result<PathBuf> {
     std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).map_err(io::Error::other)
 }
 
-/// Reads as much of the beginning of `part` as is cached. `None` if that is nothing, or the file system cannot tell.
+/// Reads as much of the beginning of `part` as is cached. `None` if that is nothing, or the file
+/// system cannot tell.
 pub(crate) fn read(file: BorrowedFd<'_>, part: Range<u64>) -> Option<Vec<u8>> {
     let mut piece = vec![0; (part.end - part.start) as usize];
     let length = preadv2(
@@ -68,7 +72,8 @@ pub(crate) fn read(file: BorrowedFd<'_>, part: Range<u64>) -> Option<Vec<u8>> {
     (length > 0).then_some(piece)
 }
 
-/// Sends without copying. The kernel has no flag that keeps this from waiting for the disk, so `part` must have just been read.
+/// Sends without copying. The kernel has no flag that keeps this from waiting for the disk, so
+/// `part` must have just been read.
 pub(super) fn send(
     socket: BorrowedFd<'_>,
     file: BorrowedFd<'_>,

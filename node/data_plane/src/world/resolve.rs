@@ -1,8 +1,9 @@
 //! A DNS stub resolver: sends one query over UDP, and again over TCP if the response was truncated.
 //!
-//! As with the C library's resolver, recursion is left to the servers, and an alias (CNAME) arrives together with the records that it leads
-//! to. Nothing is cached here; callers decide how long they use a response. A response is accepted only if it comes from the server's
-//! address and has the query's ID and question. ID and port are random.
+//! As with the C library's resolver, recursion is left to the servers, and an alias (CNAME) arrives
+//! together with the records that it leads to. Nothing is cached here; callers decide how long they
+//! use a response. A response is accepted only if it comes from the server's address and has the
+//! query's ID and question. ID and port are random.
 
 mod resolver_config;
 
@@ -33,17 +34,19 @@ use tokio::{
 /// The query is sent again after this time, because datagrams may be lost.
 const SEND_AGAIN: Duration = Duration::from_millis(400);
 
-/// The maximum wait for one server, even if the system's configuration allows more. Other servers may respond, and requests do not wait
-/// long.
+/// The maximum wait for one server, even if the system's configuration allows more. Other servers
+/// may respond, and requests do not wait long.
 const TRY_MAX: Duration = Duration::from_secs(2);
 
-/// The maximum size of a response over UDP, in bytes. Without EDNS it is 512 (RFC 1035), but some servers send more.
+/// The maximum size of a response over UDP, in bytes. Without EDNS it is 512 (RFC 1035), but some
+/// servers send more.
 const DATAGRAM_MAX: usize = 4096;
 
 /// The maximum number of aliases that are followed in one response.
 const ALIASES_MAX: usize = 16;
 
-/// The DNS servers that the served configuration names. If it names none, those of the system are used.
+/// The DNS servers that the served configuration names. If it names none, those of the system are
+/// used.
 #[derive(Clone, Default)]
 pub struct NameServers {
     servers: Arc<ArcSwap<Vec<SocketAddr>>>,
@@ -52,7 +55,8 @@ pub struct NameServers {
 }
 
 impl NameServers {
-    /// Returns the same DNS servers, with the address restrictions for one service, provider, queue or Redis of the configuration.
+    /// Returns the same DNS servers, with the address restrictions for one service, provider, queue
+    /// or Redis of the configuration.
     pub(crate) fn for_part(&self, part: ConnectingPart) -> Self {
         Self {
             servers: self.servers.clone(),
@@ -60,7 +64,8 @@ impl NameServers {
         }
     }
 
-    /// Returns the same DNS servers, with the address restrictions for a part of a draft configuration that is not served yet.
+    /// Returns the same DNS servers, with the address restrictions for a part of a draft
+    /// configuration that is not served yet.
     pub fn for_draft(&self, draft: &Arc<config::GatewayConfig>, part: ConnectingPart) -> Self {
         let guard = AddressGuard::default();
         guard.follow(draft);
@@ -71,7 +76,8 @@ impl NameServers {
         .for_part(part)
     }
 
-    /// Returns the same DNS servers without address restrictions, for connecting to an address that no configuration document has chosen.
+    /// Returns the same DNS servers without address restrictions, for connecting to an address that
+    /// no configuration document has chosen.
     pub(crate) fn unguarded(&self) -> Self {
         Self {
             servers: self.servers.clone(),
@@ -106,8 +112,8 @@ fn failed(why: impl AsRef<str>) -> DnsResponse {
     DnsResponse::Failed(why.as_ref().into())
 }
 
-/// Tries each name that the search list yields until one has records. The result is "not found" only if no name has records and no query
-/// failed.
+/// Tries each name that the search list yields until one has records. The result is "not found"
+/// only if no name has records and no query failed.
 async fn search(
     world: &dyn World,
     system: &ResolverConfig,
@@ -135,7 +141,8 @@ async fn search(
             records @ DnsResponse::Records { .. } => return records,
             DnsResponse::NotFound(DnsNotFound::NoRecord) => {
                 absence = DnsNotFound::NoRecord;
-                // If this name has addresses of the other family, it is the right one, and later candidates must not replace it.
+                // If this name has addresses of the other family, it is the right one, and later
+                // candidates must not replace it.
                 if let (Some(other), Some(_)) = (other_family(question.kind), candidates.peek())
                     && let DnsResponse::Records { .. } =
                         ask_all(world, system, &mut servers, &name, other).await
@@ -160,8 +167,9 @@ fn other_family(kind: DnsRecordType) -> Option<DnsRecordType> {
     }
 }
 
-/// Queries the servers in order until one responds, and repeats that up to `attempts` times. A server that does not respond moves to the
-/// end of the list, so that the next name does not wait for it.
+/// Queries the servers in order until one responds, and repeats that up to `attempts` times. A
+/// server that does not respond moves to the end of the list, so that the next name does not wait
+/// for it.
 async fn ask_all(
     world: &dyn World,
     system: &ResolverConfig,
@@ -242,8 +250,8 @@ impl<'a> DnsExchange<'a> {
         } else {
             Ipv6Addr::UNSPECIFIED.into()
         };
-        // The system picks a random port. The socket is connected, so that datagrams from other addresses are dropped and an unreachable
-        // server is reported.
+        // The system picks a random port. The socket is connected, so that datagrams from other
+        // addresses are dropped and an unreachable server is reported.
         let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
         socket.connect(self.server).await?;
         let mut datagram = [0; DATAGRAM_MAX];
@@ -296,8 +304,8 @@ impl<'a> DnsExchange<'a> {
     }
 }
 
-/// Whether a datagram is a truncated response to this query. It may end anywhere, even within the question, so only the header is parsed
-/// and the question is compared as far as it is present.
+/// Whether a datagram is a truncated response to this query. It may end anywhere, even within the
+/// question, so only the header is parsed and the question is compared as far as it is present.
 fn is_truncated(datagram: &[u8], question: &[u8]) -> bool {
     const RESPONSE: u8 = 1 << 7;
     const TRUNCATED: u8 = 1 << 1;

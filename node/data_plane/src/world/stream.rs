@@ -1,9 +1,10 @@
 //! A connection over a real TCP or Unix socket.
 //!
-//! A socket's I/O events go to the runtime that registered it, which would have to wake another thread for each event if a different worker
-//! used the socket. So a socket is moved to the runtime of the worker that uses it: an accepted socket at its first read, and a pooled
-//! socket when a request is written to it. Tasks of two workers must not use a socket at the same time, because the waiting task would not
-//! be woken.
+//! A socket's I/O events go to the runtime that registered it, which would have to wake another
+//! thread for each event if a different worker used the socket. So a socket is moved to the runtime
+//! of the worker that uses it: an accepted socket at its first read, and a pooled socket when a
+//! request is written to it. Tasks of two workers must not use a socket at the same time, because
+//! the waiting task would not be woken.
 
 use super::{
     page_cache,
@@ -25,11 +26,13 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-/// Buffers of up to so many bytes together are copied into one before they are written, because `writev` costs more than copying them.
+/// Buffers of up to so many bytes together are copied into one before they are written, because
+/// `writev` costs more than copying them.
 const JOIN_MAX: usize = 4096;
 
-/// After this many bytes are written to a socket without a read from it, the peer's receive buffer may be full. `TCP_USER_TIMEOUT` is then
-/// turned off, so that the peer gets the time that its route allows. The next small write after a read turns it on again.
+/// After this many bytes are written to a socket without a read from it, the peer's receive buffer
+/// may be full. `TCP_USER_TIMEOUT` is then turned off, so that the peer gets the time that its
+/// route allows. The next small write after a read turns it on again.
 const UNANSWERED_MAX: usize = 32 * 1024;
 
 /// The most bytes of a file that wait in a socket. They are cached pages, and no copies.
@@ -66,13 +69,14 @@ pub(super) struct RealStream<S> {
     socket: Option<S>,
     /// The worker whose runtime has registered the socket.
     worker: Option<WorkerId>,
-    /// Whether the next read moves the socket to the reading worker's runtime, as only the first read of an accepted socket does. A
-    /// connection pool reads to learn of events that the previous runtime has seen, and a new runtime would have seen none yet.
+    /// Whether the next read moves the socket to the reading worker's runtime, as only the first
+    /// read of an accepted socket does. A connection pool reads to learn of events that the
+    /// previous runtime has seen, and a new runtime would have seen none yet.
     moves_at_read: bool,
     /// The number of bytes written to the socket since the last read from it.
     unanswered: usize,
-    /// Whether the socket's timeout for unacknowledged data (`TCP_USER_TIMEOUT`) is turned on now. `None` for an accepted socket, which
-    /// never has that timeout.
+    /// Whether the socket's timeout for unacknowledged data (`TCP_USER_TIMEOUT`) is turned on now.
+    /// `None` for an accepted socket, which never has that timeout.
     is_limited: Option<bool>,
 }
 
@@ -138,7 +142,8 @@ impl<S: Socket> RealStream<S> {
         }
     }
 
-    /// Moves the socket to the runtime of the current worker thread. On a thread that is not a worker, it stays with its previous runtime.
+    /// Moves the socket to the runtime of the current worker thread. On a thread that is not a
+    /// worker, it stays with its previous runtime.
     #[cold]
     fn move_here(&mut self, cx: &Context<'_>) -> io::Result<()> {
         if own_worker().is_some()
@@ -230,7 +235,8 @@ impl<'a> FileSocket<'a> {
         stream.downcast_mut().map(Self)
     }
 
-    /// Lets the socket take large parts. It then reports room only after half of a part has left, which takes a slow caller long.
+    /// Lets the socket take large parts. It then reports room only after half of a part has left,
+    /// which takes a slow caller long.
     pub(crate) fn allow_large_parts(&self, are_allowed: bool) {
         if let Some(socket) = &self.0.socket {
             limit_unsent(
@@ -244,7 +250,8 @@ impl<'a> FileSocket<'a> {
         }
     }
 
-    /// Sends as much of `part` as there is room for, whether or not that room was reported. Its pages have to be cached.
+    /// Sends as much of `part` as there is room for, whether or not that room was reported. Its
+    /// pages have to be cached.
     pub(crate) fn poll_send(
         &mut self,
         cx: &mut Context<'_>,

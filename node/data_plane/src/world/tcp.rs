@@ -21,14 +21,16 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_interval(Duration::from_secs(5))
     .with_retries(3);
 
-/// How long data may stay unacknowledged before the connection is closed (`TCP_USER_TIMEOUT`). Keep-alive does not cover this: the kernel
-/// would retransmit for a quarter of an hour. Time in which the peer's receive window is full counts as well, so the timeout is lifted
-/// while much data is sent: see `stream.rs`.
+/// How long data may stay unacknowledged before the connection is closed (`TCP_USER_TIMEOUT`).
+/// Keep-alive does not cover this: the kernel would retransmit for a quarter of an hour. Time in
+/// which the peer's receive window is full counts as well, so the timeout is lifted while much data
+/// is sent: see `stream.rs`.
 #[cfg(target_os = "linux")]
 pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
 
-/// The limit on unsent bytes in a socket's kernel buffer. By default the kernel buffers several MiB, and reports the socket as writable
-/// only after a third of that is sent. A slow but steady reader would then appear stalled for minutes.
+/// The limit on unsent bytes in a socket's kernel buffer. By default the kernel buffers several
+/// MiB, and reports the socket as writable only after a third of that is sent. A slow but steady
+/// reader would then appear stalled for minutes.
 pub(super) const UNSENT_MAX: u32 = 32 * 1024;
 
 /// Opens a TCP connection with socket options that soon detect a dead peer.
@@ -45,7 +47,8 @@ pub(super) async fn connect_tcp(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// A socket filter that drops segments with SYN and without ACK: the flags are byte 13 of a TCP header (RFC 9293, section 3.1).
+/// A socket filter that drops segments with SYN and without ACK: the flags are byte 13 of a TCP
+/// header (RFC 9293, section 3.1).
 #[cfg(target_os = "linux")]
 const NO_SYN: [socket2::SockFilter; 5] = {
     use socket2::SockFilter;
@@ -61,8 +64,8 @@ const NO_SYN: [socket2::SockFilter; 5] = {
     ]
 };
 
-/// Limits a socket's unsent bytes in the kernel, with Linux's `TCP_NOTSENT_LOWAT`. Failing to set the option is ignored: the only effect
-/// is that slow readers seem to stall.
+/// Limits a socket's unsent bytes in the kernel, with Linux's `TCP_NOTSENT_LOWAT`. Failing to set
+/// the option is ignored: the only effect is that slow readers seem to stall.
 #[cfg_attr(
     not(target_os = "linux"),
     expect(unused_variables, reason = "only Linux has the option")
@@ -103,7 +106,8 @@ fn bind(address: SocketAddr) -> io::Result<socket2::Socket> {
         None,
     )?;
     if address.is_ipv6() {
-        // `[::]` is IPv6 only. For both, the configuration lists `0.0.0.0`, too, and the start reports both.
+        // `[::]` is IPv6 only. For both, the configuration lists `0.0.0.0`, too, and the start
+        // reports both.
         socket.set_only_v6(true)?;
     }
     // Without this a restart would fail while old connections are in TIME_WAIT.
@@ -124,11 +128,12 @@ impl Listener for RealListener {
         Poll::Ready(Ok((Box::new(RealStream::accepted(stream)), peer)))
     }
 
-    /// Makes Linux drop the SYN of new connections. The caller sends it again after a second, and may then reach another listener at this
-    /// address.
+    /// Makes Linux drop the SYN of new connections. The caller sends it again after a second, and
+    /// may then reach another listener at this address.
     #[cfg(target_os = "linux")]
     fn stop_listening(&self) {
-        // The filter would stay on an inherited socket, whose connections wait for the next process.
+        // The filter would stay on an inherited socket, whose connections wait for the next
+        // process.
         if !self.is_inherited {
             // Without the filter, connections that arrive while the socket is closed are reset.
             let _ = socket2::SockRef::from(&self.listener).attach_filter(&NO_SYN);

@@ -1,8 +1,9 @@
 //! The threads that run the tasks of a process.
 //!
-//! With several worker threads, the workers serve only callers' connections. Actors, cluster communication and the admin API run on
-//! separate threads, so that a busy worker cannot delay heartbeats. With a single worker, that thread runs everything, and so never has to
-//! wake another thread.
+//! With several worker threads, the workers serve only callers' connections. Actors, cluster
+//! communication and the admin API run on separate threads, so that a busy worker cannot delay
+//! heartbeats. With a single worker, that thread runs everything, and so never has to wake another
+//! thread.
 
 use crate::world::workers::{WorkerSet, become_worker};
 use std::{io, num::NonZero, sync::mpsc, thread, time::Duration};
@@ -14,8 +15,9 @@ use tokio::{
 /// The process starts one background thread for every this many worker threads, rounded up.
 const WORKERS_FOR_BACKGROUND: usize = 4;
 
-/// How long an idle thread of the blocking pool lives. The allocator keeps partly used pages for each thread until the thread exits. With
-/// tokio's default of 10 s, periodic work goes to each idle thread in turn, which keeps all threads of the largest burst alive.
+/// How long an idle thread of the blocking pool lives. The allocator keeps partly used pages for
+/// each thread until the thread exits. With tokio's default of 10 s, periodic work goes to each
+/// idle thread in turn, which keeps all threads of the largest burst alive.
 const BLOCKING_IDLE_MAX: Duration = Duration::from_millis(50);
 
 fn background_runtime(builder: &mut Builder) -> io::Result<Runtime> {
@@ -32,7 +34,8 @@ pub struct Threads {
 
 enum Background {
     Several(Runtime),
-    /// A single background thread with its own runtime, which saves the cost of work stealing at every wake-up.
+    /// A single background thread with its own runtime, which saves the cost of work stealing at
+    /// every wake-up.
     One(RuntimeThread),
 }
 
@@ -70,7 +73,8 @@ impl RuntimeThread {
             .into_iter()
             .map(|thread| (thread.stop.send(within), thread.ended))
             .collect();
-        // Only those that are stuck take their time, and after the first of them the others have had theirs.
+        // Only those that are stuck take their time, and after the first of them the others have
+        // had theirs.
         let _ = ending
             .iter()
             .any(|(_, ended)| ended.recv_timeout(within) == Err(mpsc::RecvTimeoutError::Timeout));
@@ -96,7 +100,8 @@ impl Threads {
                 workers: Vec::new(),
             });
         }
-        // These keep their threads for blocking work for tokio's time: a request would wait for a new one to start.
+        // These keep their threads for blocking work for tokio's time: a request would wait for a
+        // new one to start.
         let worker = |_| {
             RuntimeThread::start(
                 "worker",
@@ -119,7 +124,8 @@ impl Threads {
         })
     }
 
-    /// Starts one multi-threaded runtime with a thread for each core, and no separate worker threads.
+    /// Starts one multi-threaded runtime with a thread for each core, and no separate worker
+    /// threads.
     pub fn shared() -> io::Result<Self> {
         Ok(Self {
             background: Background::Several(background_runtime(&mut Builder::new_multi_thread())?),
@@ -131,7 +137,8 @@ impl Threads {
         WorkerSet::new(self.workers.iter().map(|worker| worker.runtime.clone()))
     }
 
-    /// Runs a future on the calling thread, which is outside the runtimes: it may block on a terminal without holding up requests.
+    /// Runs a future on the calling thread, which is outside the runtimes: it may block on a
+    /// terminal without holding up requests.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         match &self.background {
             Background::Several(runtime) => runtime.block_on(future),
@@ -139,7 +146,8 @@ impl Threads {
         }
     }
 
-    /// Stops all tasks. If a task blocks, waits at most `within` for the worker threads, and at most `within` again for the other threads.
+    /// Stops all tasks. If a task blocks, waits at most `within` for the worker threads, and at
+    /// most `within` again for the other threads.
     pub fn stop(self, within: Duration) {
         RuntimeThread::stop_all(self.workers, within);
         match self.background {

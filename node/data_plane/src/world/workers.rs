@@ -1,7 +1,8 @@
-//! The threads that serve callers' connections. Each has a runtime of its own, so that a request wakes no other thread.
+//! The threads that serve callers' connections. Each has a runtime of its own, so that a request
+//! wakes no other thread.
 //!
-//! Connection pools belong to the node. A worker takes its own idle connections first. A connection that it takes from another worker moves
-//! to its runtime (`stream.rs`).
+//! Connection pools belong to the node. A worker takes its own idle connections first. A connection
+//! that it takes from another worker moves to its runtime (`stream.rs`).
 
 use futures_util::FutureExt as _;
 use std::{
@@ -20,8 +21,8 @@ thread_local!(static OWN: Cell<Option<WorkerId>> = const { Cell::new(None) });
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct WorkerId(NonZeroUsize);
 
-/// The worker threads of a node. Without any, as with `workers = 1` and in tests, connections are served by the runtime that has accepted
-/// them.
+/// The worker threads of a node. Without any, as with `workers = 1` and in tests, connections are
+/// served by the runtime that has accepted them.
 #[derive(Clone, Default, Debug)]
 pub struct WorkerSet(Arc<[Worker]>);
 
@@ -62,7 +63,8 @@ impl WorkerSet {
         )
     }
 
-    /// Assigns a connection to the worker with the fewest connections. The connection stays on that worker.
+    /// Assigns a connection to the worker with the fewest connections. The connection stays on that
+    /// worker.
     pub(crate) fn serve(&self, connection: impl Future<Output = ()> + Send + 'static) {
         let Some(worker) = self
             .0

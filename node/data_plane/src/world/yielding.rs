@@ -1,14 +1,16 @@
 //! Makes periodic background work yield its CPU core to a waiting worker thread.
 //!
-//! Linux lets a running thread keep its core for some milliseconds, which would otherwise delay requests.
+//! Linux lets a running thread keep its core for some milliseconds, which would otherwise delay
+//! requests.
 
 use std::{
     cell::Cell,
     time::{Duration, Instant},
 };
 
-/// How long a piece of blocking background work keeps yielding its CPU core to worker threads. On a busy core each yield costs a whole time
-/// slice, so after this time the work stops yielding in order not to fall behind.
+/// How long a piece of blocking background work keeps yielding its CPU core to worker threads. On a
+/// busy core each yield costs a whole time slice, so after this time the work stops yielding in
+/// order not to fall behind.
 const YIELDING_MAX: Duration = Duration::from_millis(250);
 
 /// How long blocking background work runs between two yields of its CPU core.
@@ -28,7 +30,8 @@ thread_local! {
     static STEP: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Runs blocking work, and lets it yield its CPU core to worker threads where it calls [`step`] in its loops.
+/// Runs blocking work, and lets it yield its CPU core to worker threads where it calls [`step`] in
+/// its loops.
 pub(crate) fn run(work: impl FnOnce()) {
     let now = Instant::now();
     YIELDS.set(Some(Yields {
@@ -39,8 +42,8 @@ pub(crate) fn run(work: impl FnOnce()) {
     YIELDS.set(None);
 }
 
-/// Yields the CPU core to worker threads if a yield is due. Blocking work calls it after each step of up to a microsecond. It yields only
-/// within [`run`].
+/// Yields the CPU core to worker threads if a yield is due. Blocking work calls it after each step
+/// of up to a microsecond. It yields only within [`run`].
 #[inline]
 pub(crate) fn step() {
     if STEP

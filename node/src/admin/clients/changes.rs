@@ -1,8 +1,9 @@
-//! What all admin API changes of replicated records, such as clients and API keys, share: preconditions, the reply, and waiting for other
-//! members.
+//! What all admin API changes of replicated records, such as clients and API keys, share:
+//! preconditions, the reply, and waiting for other members.
 //!
-//! A change is answered once it is on this node's disk. With `?wait=cluster` or `?wait=region` it is answered once the other members hold
-//! it too, or after a timeout with the names of those that do not.
+//! A change is answered once it is on this node's disk. With `?wait=cluster` or `?wait=region` it
+//! is answered once the other members hold it too, or after a timeout with the names of those that
+//! do not.
 
 use crate::{
     admin::{
@@ -44,8 +45,8 @@ pub(in crate::admin) trait ChangedRecord: Serialize + Send + 'static {
 }
 
 impl AdminRequest<'_> {
-    /// Changes replicated records, such as clients or API keys, and builds the response. Handles `Idempotency-Key`, `If-Match` and
-    /// `?wait=`.
+    /// Changes replicated records, such as clients or API keys, and builds the response. Handles
+    /// `Idempotency-Key`, `If-Match` and `?wait=`.
     pub(in crate::admin) fn apply_change<T: ChangedRecord>(
         &self,
         status: StatusCode,
@@ -115,7 +116,8 @@ impl AdminRequest<'_> {
         Ok(reply.audited(changes))
     }
 
-    /// Warns of the providers whose callers may have the client's name, and are not governed by its record.
+    /// Warns of the providers whose callers may have the client's name, and are not governed by its
+    /// record.
     pub(super) fn with_unreached_providers(
         &self,
         mut done: AppliedChange<ChangedClient>,
@@ -163,8 +165,9 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Builds the reply to a change of replicated records that is already on this node's disk. With `wait`, it is sent once the other members
-/// have stored all `records`, or with 202 after the timeout. `reply` gets the members that have, if they were waited for.
+/// Builds the reply to a change of replicated records that is already on this node's disk. With
+/// `wait`, it is sent once the other members have stored all `records`, or with 202 after the
+/// timeout. `reply` gets the members that have, if they were waited for.
 pub(in crate::admin) fn reply_when_held<T: 'static>(
     wait: Option<ReplicationWait>,
     records: &[Record],
@@ -234,7 +237,8 @@ async fn wait_for_members(
     }
 }
 
-/// Since when each of these members is gone. `None` for members that are alive but did not confirm in time.
+/// Since when each of these members is gone. `None` for members that are alive but did not confirm
+/// in time.
 fn gone_since(node: &Node, missing: &[String]) -> BTreeMap<String, Option<String>> {
     let Some(part) = &node.cluster_node else {
         return BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Admin API handlers that import API keys that another gateway has made: `shoal keys import` sends them in batches.
+//! Admin API handlers that import API keys that another gateway has made: `shoal keys import` sends
+//! them in batches.
 
 use super::reply_when_held;
 use crate::admin::{AdminRequest, AdminResult, Reply};
@@ -12,8 +13,8 @@ impl AdminRequest<'_> {
         Ok(Reply::json(&plan.into_report()))
     }
 
-    /// Imports a batch of API keys. With `?wait=`, the response waits until other members hold the last record of the batch, which they get
-    /// after the others.
+    /// Imports a batch of API keys. With `?wait=`, the response waits until other members hold the
+    /// last record of the batch, which they get after the others.
     pub(in super::super) fn import_api_keys(self) -> AdminResult<KeyImportReport> {
         let (wait, batch) = (self.query.wait()?, self.body()?);
         let records = self.backend.records();

@@ -72,7 +72,8 @@ impl AdminRequest<'_> {
         })
     }
 
-    /// Creates a token for the user whose name and password the request has. A token is not enough, so that none can prolong itself.
+    /// Creates a token for the user whose name and password the request has. A token is not enough,
+    /// so that none can prolong itself.
     pub(in crate::admin) fn sign_in(self) -> AdminResult<CreatedApiKey> {
         let user = self
             .operator

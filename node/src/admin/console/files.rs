@@ -4,8 +4,8 @@ macro_rules! files {
     ($($path:literal),* $(,)?) => { &[$(($path, include_str!(concat!("web/", $path)))),*] };
 }
 
-/// The console's files by their paths below `web`, which are also their URL paths. `console/types.js` has only comments, so browsers do not
-/// need it.
+/// The console's files by their paths below `web`, which are also their URL paths.
+/// `console/types.js` has only comments, so browsers do not need it.
 static FILES: &[(&str, &str)] = files![
     "console.html",
     "console.css",

@@ -1,7 +1,8 @@
 //! Operators' web console sessions, and the one-time codes that start them.
 //!
-//! A session stores the `Authorization` header with which it was started, and that header is checked again for each request. So a session
-//! ends when its token is revoked, and never has more permissions than the token.
+//! A session stores the `Authorization` header with which it was started, and that header is
+//! checked again for each request. So a session ends when its token is revoked, and never has more
+//! permissions than the token.
 
 use http::HeaderValue;
 use std::{
@@ -12,7 +13,8 @@ use std::{
 /// How long a session lasts.
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
-/// The most web console sessions, and the most one-time sign-in codes, that are kept. Those that expire first make room for new ones.
+/// The most web console sessions, and the most one-time sign-in codes, that are kept. Those that
+/// expire first make room for new ones.
 const REMEMBERED_MAX: usize = 1_000;
 
 /// The console's sessions and one-time codes. They are kept in memory only, and lost at a restart.

@@ -15,8 +15,9 @@ impl AdminRequest<'_> {
         Ok(self.pending(self.with_directory(options::read(self.query, options::ALL)?)?))
     }
 
-    /// Shows what a change of several configuration documents would do, as a dry run for operators who may only read. At a node that is
-    /// configured from local files, the first documents of a cluster are compared with those files.
+    /// Shows what a change of several configuration documents would do, as a dry run for operators
+    /// who may only read. At a node that is configured from local files, the first documents of a
+    /// cluster are compared with those files.
     pub(in crate::admin) fn diff_directory(self) -> AdminResult<ChangeReport> {
         let documents = self.documents()?;
         let replaces_files = !documents.is_source() && documents.current().contents.is_empty();

@@ -19,7 +19,8 @@ pub(super) const ALL: &[&str] = &[
     "skip",
 ];
 
-/// The most characters in the message that describes a configuration change. Every node keeps the message, and shows it on one line.
+/// The most characters in the message that describes a configuration change. Every node keeps the
+/// message, and shows it on one line.
 const MESSAGE_MAX: usize = 200;
 
 pub(super) fn read(query: AdminQuery<'_>, known: &[&str]) -> Result<ChangeRequest, AdminError> {
@@ -53,8 +54,8 @@ pub(super) fn read(query: AdminQuery<'_>, known: &[&str]) -> Result<ChangeReques
     Ok(request)
 }
 
-/// Shortens the message that describes a configuration change to one line. Commit messages, which pipelines pass on, may have several lines
-/// and any length.
+/// Shortens the message that describes a configuration change to one line. Commit messages, which
+/// pipelines pass on, may have several lines and any length.
 fn one_line(text: &str) -> String {
     let words = text
         .split(|c: char| c.is_whitespace() || c.is_control())

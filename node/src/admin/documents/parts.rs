@@ -1,5 +1,5 @@
-//! Admin API handlers for a single route, service or limit. A PUT stores that part in its own configuration document, so that changes to
-//! different parts never conflict.
+//! Admin API handlers for a single route, service or limit. A PUT stores that part in its own
+//! configuration document, so that changes to different parts never conflict.
 
 use super::read_object;
 use crate::{

@@ -1,5 +1,5 @@
-//! Decides which configuration documents a rollback changes, and to which contents. A change of several documents is undone or restored as
-//! a whole.
+//! Decides which configuration documents a rollback changes, and to which contents. A change of
+//! several documents is undone or restored as a whole.
 
 use super::{no_document, no_revision, read_object};
 use crate::{
@@ -10,7 +10,8 @@ use api::documents::{ChangeReport, RollbackTarget};
 use cluster::documents::{BlobId, ChangeSet, Head};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// A planned rollback: the content id that each configuration document is to get, and the description for the history.
+/// A planned rollback: the content id that each configuration document is to get, and the
+/// description for the history.
 type Plan = (BTreeMap<Arc<str>, Option<BlobId>>, String);
 
 impl AdminRequest<'_> {
@@ -67,8 +68,9 @@ impl AdminRequest<'_> {
         }))
     }
 
-    /// Plans the rollback of a configuration document to the revision `target`. If that revision lost to a conflicting change, the other
-    /// documents that were changed with it are restored too.
+    /// Plans the rollback of a configuration document to the revision `target`. If that revision
+    /// lost to a conflicting change, the other documents that were changed with it are restored
+    /// too.
     fn plan_return(&self, target: &Head) -> Result<Plan, AdminError> {
         let name = &target.revision.document;
         let is_conflict = self

@@ -1,11 +1,12 @@
-//! Explains the route settings that concern the response, other than the action: static files, reported cost, link rewriting, cookie
-//! attributes and error pages.
+//! Explains the route settings that concern the response, other than the action: static files,
+//! reported cost, link rewriting, cookie attributes and error pages.
 
 use super::ExplainedAnswer;
 use config::{ErrorPages, Route};
 use data_plane::request::{Admission, EarlyAnswer, answer::files, finish::links::LinkMap};
 
-/// Describes what the route's settings do to the response. `pages` are the route's error pages, or those for requests without a route.
+/// Describes what the route's settings do to the response. `pages` are the route's error pages, or
+/// those for requests without a route.
 pub(super) fn of(
     decision: Option<&Admission<'_>>,
     route: Option<&Route>,

@@ -12,14 +12,16 @@ pub use data_plane::bodies::fault::Violation;
 pub struct ExplainedBody {
     /// The OpenAPI and schema files against which the request is validated.
     pub checks: Vec<String>,
-    /// The transformations of the request body, in their order. `response` has those of the response body.
+    /// The transformations of the request body, in their order. `response` has those of the
+    /// response body.
     pub request: Vec<String>,
     pub response: Vec<String>,
     /// The violations for which validation would refuse the request.
     pub errors: Vec<Violation>,
     /// What a check in shadow mode would log.
     pub shadow: Option<String>,
-    /// The body that the endpoint would get, with secrets masked, and its type. Null if the explained request has no body.
+    /// The body that the endpoint would get, with secrets masked, and its type. Null if the
+    /// explained request has no body.
     pub sends: Option<String>,
     pub content_type: Option<String>,
 }
@@ -82,7 +84,8 @@ impl ExplainedBody {
         (explained != Self::default()).then_some(explained)
     }
 
-    /// Returns the rows about body validation and transformation for the table of `shoal explain`, each as a label and a text.
+    /// Returns the rows about body validation and transformation for the table of `shoal explain`,
+    /// each as a label and a text.
     pub(super) fn rows(&self) -> impl Iterator<Item = (&'static str, String)> {
         let joined = [
             ("checks", &self.checks),
@@ -102,7 +105,8 @@ impl ExplainedBody {
             .chain(self.shadow.iter().map(|text| ("  shadow", text.clone())))
     }
 
-    /// Prints the body that the endpoint would get. It comes last and on its own, so that it can be copied.
+    /// Prints the body that the endpoint would get. It comes last and on its own, so that it can be
+    /// copied.
     pub(super) fn write_sent(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(body) = &self.sends else {
             return Ok(());

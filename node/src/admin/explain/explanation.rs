@@ -45,7 +45,8 @@ pub struct Explanation {
     pub text: Option<String>,
 }
 
-/// The headers that the endpoint would get, before a trace, a processor or a change of the body adds to them.
+/// The headers that the endpoint would get, before a trace, a processor or a change of the body
+/// adds to them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedHead {
     /// Names and values. Secrets are masked.
@@ -57,24 +58,29 @@ pub struct ExplainedHead {
 /// Something that the endpoint would not get as the caller has sent it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct HeadChange {
-    /// The part of the request that is altered before forwarding: `path`, `query`, or the name of a header.
+    /// The part of the request that is altered before forwarding: `path`, `query`, or the name of a
+    /// header.
     pub what: String,
-    /// How the path, query or header is altered before forwarding: `dropped`, `changed` or `respelled`.
+    /// How the path, query or header is altered before forwarding: `dropped`, `changed` or
+    /// `respelled`.
     pub how: String,
     pub why: String,
 }
 
-/// The result of one configured condition, computed value, processor, ban or mirror for the explained request.
+/// The result of one configured condition, computed value, processor, ban or mirror for the
+/// explained request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedRule {
-    /// The setting that the rule comes from: `require`, `when`, `process`, `ban`, `mirror`, or `request` or `response` for a computed
-    /// value.
+    /// The setting that the rule comes from: `require`, `when`, `process`, `ban`, `mirror`, or
+    /// `request` or `response` for a computed value.
     pub key: String,
-    /// The rule's CEL expression, or the name of the external processor, the ban rule or the mirror's service.
+    /// The rule's CEL expression, or the name of the external processor, the ban rule or the
+    /// mirror's service.
     pub text: String,
     pub place: String,
-    /// The rule's result: for a condition `true`, `false` or `failed`; for a computed value `set`, `removed` or `failed`; for a processor
-    /// `not_asked`; for a ban `banned` or `shadow`; for a mirror `copied` or `not_copied`.
+    /// The rule's result: for a condition `true`, `false` or `failed`; for a computed value `set`,
+    /// `removed` or `failed`; for a processor `not_asked`; for a ban `banned` or `shadow`; for a
+    /// mirror `copied` or `not_copied`.
     pub result: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -91,7 +97,8 @@ pub struct ExplainedAnswer {
 /// What the cache of this node would do with the request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedCache {
-    /// The result of the cache lookup: `hit`, `stale`, `miss` or `bypass`. Null if the route only purges.
+    /// The result of the cache lookup: `hit`, `stale`, `miss` or `bypass`. Null if the route only
+    /// purges.
     pub result: Option<String>,
     /// Which callers share a cached response: the `per` setting of the route's cache.
     pub per: Option<String>,
@@ -99,9 +106,11 @@ pub struct ExplainedCache {
     pub key: Option<String>,
     /// The seconds for which the stored response stays fresh; negative once it is stale.
     pub ttl_s: Option<i64>,
-    /// Whether the request has a credential, so that only a response that says `public` is stored or used.
+    /// Whether the request has a credential, so that only a response that says `public` is stored
+    /// or used.
     pub needs_public: bool,
-    /// Why the request goes past the cache, or why the last response to it was not stored: as a word, and as a sentence.
+    /// Why the request goes past the cache, or why the last response to it was not stored: as a
+    /// word, and as a sentence.
     pub not_stored: Option<String>,
     pub reason: Option<String>,
     pub tags: Vec<String>,
@@ -120,13 +129,16 @@ pub enum ExplainVerdict {
         status: u16,
         location: String,
     },
-    /// The route would serve static files, and has no service. Whether the file exists is not checked.
+    /// The route would serve static files, and has no service. Whether the file exists is not
+    /// checked.
     Files,
     /// The route would show or change the caller's own API keys.
     Account,
-    /// The listener itself would respond, with one of the built-in endpoints in its `serve`, such as a health check.
+    /// The listener itself would respond, with one of the built-in endpoints in its `serve`, such
+    /// as a health check.
     Health,
-    /// The outcome is unknown, because it depends on an external authentication service or a slow check of the credential.
+    /// The outcome is unknown, because it depends on an external authentication service or a slow
+    /// check of the credential.
     AwaitsIdentity,
     Reject {
         status: u16,
@@ -197,10 +209,12 @@ pub struct ExplainedLimit {
     pub answer: ExplainedLimitResult,
     pub rate: String,
     pub burst: u64,
-    /// The parts of the limit's key that requests are counted by; null for a part that the request does not have.
+    /// The parts of the limit's key that requests are counted by; null for a part that the request
+    /// does not have.
     #[schemars(with = "Vec<[Option<String>; 2]>")]
     pub key: Vec<(String, Option<String>)>,
-    /// The whole tokens left in a rate limit's bucket, or the free slots of a concurrency limit; null if the limit was not checked.
+    /// The whole tokens left in a rate limit's bucket, or the free slots of a concurrency limit;
+    /// null if the limit was not checked.
     pub remaining: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_s: Option<u64>,
@@ -215,7 +229,8 @@ pub enum ExplainedLimitResult {
     Refusal,
     /// The limit would refuse the request if it were not in shadow mode.
     ShadowRefusal,
-    /// The limit does not apply to this request: it is for clients with another plan, or its `when` condition is false.
+    /// The limit does not apply to this request: it is for clients with another plan, or its `when`
+    /// condition is false.
     Others,
     /// The request lacks a part of the key, and the limit ignores such requests.
     Skipped,
@@ -239,8 +254,8 @@ pub struct ChosenService {
     pub endpoints: usize,
     /// The service's endpoints that load balancing would skip.
     pub left_out: Vec<ExcludedEndpoint>,
-    /// Whether health is ignored because too few endpoints are healthy, in at least one group of endpoints with the same priority and
-    /// distance.
+    /// Whether health is ignored because too few endpoints are healthy, in at least one group of
+    /// endpoints with the same priority and distance.
     pub panic: bool,
     /// Path and query as the endpoint gets them.
     pub path: String,

@@ -1,4 +1,5 @@
-//! Explains the request head that the endpoint would get, and which parts of the caller's request were dropped or normalized.
+//! Explains the request head that the endpoint would get, and which parts of the caller's request
+//! were dropped or normalized.
 
 use super::{ExplainedHead, HeadChange};
 use actors::credentials::api_keys::ApiKeyRegistry;
@@ -137,7 +138,8 @@ fn change(what: &str, how: &str, why: &str) -> HeadChange {
     }
 }
 
-/// Lists the changes to the request's path and query, except rewrites that the route or the service asks for.
+/// Lists the changes to the request's path and query, except rewrites that the route or the service
+/// asks for.
 fn target_changes(
     admitted: &AdmittedRequest<'_>,
     target: &ForwardTarget<'_>,

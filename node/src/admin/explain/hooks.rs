@@ -1,4 +1,5 @@
-//! Records each step of a request's admission, such as routing, authentication and limits, for `shoal explain`.
+//! Records each step of a request's admission, such as routing, authentication and limits, for
+//! `shoal explain`.
 
 use super::{
     AuthAttempt, ExplainContext, ExplainedRule, NormalizedRequest, OTHERS_MAX, OtherRoute,
@@ -42,18 +43,21 @@ use std::{
 
 const NEEDS_BODY: &str = "the signature covers the body: pass the body with --body";
 
-/// The hooks that `shoal explain` passes to request admission. They record each step and change nothing.
+/// The hooks that `shoal explain` passes to request admission. They record each step and change
+/// nothing.
 pub(super) struct ExplainHooks<'a> {
     pub(super) context: &'a ExplainContext<'a>,
     pub(super) now: Instant,
     pub(super) certificate: Option<ShownCertificate>,
     pub(super) body: Option<&'a [u8]>,
-    /// The request id of the request that `shoal explain` describes: all zeros, because it is not a real request.
+    /// The request id of the request that `shoal explain` describes: all zeros, because it is not a
+    /// real request.
     pub(super) request_id: RequestId,
     pub(super) trace: DecisionTrace,
 }
 
-/// The steps of a request's admission, such as routing and authentication, as recorded for `shoal explain`.
+/// The steps of a request's admission, such as routing and authentication, as recorded for
+/// `shoal explain`.
 #[derive(Default)]
 pub(super) struct DecisionTrace {
     pub(super) understood: Option<NormalizedRequest>,
@@ -79,7 +83,8 @@ impl DecisionTrace {
             .map_or("", |understood| &understood.path)
     }
 
-    /// Returns the request values from which rate limit keys are built. `None` until the request head has been checked.
+    /// Returns the request values from which rate limit keys are built. `None` until the request
+    /// head has been checked.
     pub(super) fn keys<'a>(&'a self, parts: &'a Parts, route: &'a Route) -> Option<KeyInputs<'a>> {
         let understood = self.understood.as_ref()?;
         let NormalizedRequest {
@@ -268,7 +273,8 @@ impl AdmitHooks for ExplainHooks<'_> {
         });
     }
 
-    /// Never completes, because `shoal explain` does not call authentication providers. The explanation of the request stops at this step.
+    /// Never completes, because `shoal explain` does not call authentication providers. The
+    /// explanation of the request stops at this step.
     async fn ask_providers(
         &mut self,
         _: PendingIdentity,

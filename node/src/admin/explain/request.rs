@@ -31,7 +31,8 @@ pub struct ExplainRequest {
     /// Name of the listener; the one that matches the URL if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener: Option<String>,
-    /// The request body. It counts as JSON unless `headers` give another type. Without it, only the head is checked.
+    /// The request body. It counts as JSON unless `headers` give another type. Without it, only the
+    /// head is checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<String>,
     /// The caller's certificate in PEM. It counts as verified if the listener asks for one.

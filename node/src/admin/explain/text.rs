@@ -1,4 +1,5 @@
-//! Formats the output of `shoal explain` as text: one line for each reason, and the result at the end.
+//! Formats the output of `shoal explain` as text: one line for each reason, and the result at the
+//! end.
 
 use super::{
     AuthAttempt, ChosenService, ExcludedEndpoint, ExplainVerdict, ExplainedCache, ExplainedLimit,
@@ -286,7 +287,8 @@ impl ExplainedCache {
 }
 
 impl ChosenService {
-    /// Whether this service is only a placeholder for a message queue that has no `deliver` setting.
+    /// Whether this service is only a placeholder for a message queue that has no `deliver`
+    /// setting.
     fn is_only_queue(&self) -> bool {
         self.queue
             .as_deref()

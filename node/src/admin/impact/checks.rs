@@ -1,5 +1,5 @@
-//! Compares how request validation (`openapi` and `validate`) treats a sampled request that a proposed configuration admits: under that
-//! configuration, and under the served one.
+//! Compares how request validation (`openapi` and `validate`) treats a sampled request that a
+//! proposed configuration admits: under that configuration, and under the served one.
 
 use super::{
     replay::Replay,
@@ -13,11 +13,12 @@ use data_plane::{
 };
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
-/// The most validation failures, or undecidable schema rules, that are reported for one sampled request.
+/// The most validation failures, or undecidable schema rules, that are reported for one sampled
+/// request.
 const REASONS_MAX: usize = 3;
 
-/// Parsed JSON Schemas, so that each is read once for all sampled requests. Keyed by memory address, which the configuration snapshots keep
-/// valid.
+/// Parsed JSON Schemas, so that each is read once for all sampled requests. Keyed by memory
+/// address, which the configuration snapshots keep valid.
 #[derive(Default)]
 pub(super) struct Schemas(RefCell<HashMap<usize, Schema>>);
 
@@ -27,7 +28,8 @@ pub(super) struct Checked {
     open: Vec<OpenRule>,
 }
 
-/// Why parameter or body validation would refuse a sampled request. It contains no caller-supplied text.
+/// Why parameter or body validation would refuse a sampled request. It contains no caller-supplied
+/// text.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Refusal {
     pub(super) status: u16,
@@ -93,8 +95,8 @@ impl Schemas {
 }
 
 impl Checked {
-    /// Names the schema rules of this check that cannot be decided from the sampled request, except those that follow from an undecided
-    /// rule of the check `other`.
+    /// Names the schema rules of this check that cannot be decided from the sampled request, except
+    /// those that follow from an undecided rule of the check `other`.
     pub(super) fn open_beyond(&self, other: &Self) -> Vec<String> {
         let new = self
             .open

@@ -1,8 +1,8 @@
-//! Compares how a sampled request is handled under the served configuration and under a proposed one (the draft), and reports what cannot
-//! be predicted.
+//! Compares how a sampled request is handled under the served configuration and under a proposed
+//! one (the draft), and reports what cannot be predicted.
 //!
-//! An unpredictable outcome is reported only if the draft changes what it depends on. It does not make any error acceptable in the change's
-//! canary trial.
+//! An unpredictable outcome is reported only if the draft changes what it depends on. It does not
+//! make any error acceptable in the change's canary trial.
 
 use super::{
     checks::{Checked, Schemas},
@@ -18,7 +18,8 @@ use std::{sync::Arc, time::Instant};
 const STRICTER: &str = "values are not kept, and a check is new or has changed";
 const LOOSER: &str = "they are refused today, for a value, and a check has changed";
 
-/// Why the effect of a new configuration on a sampled request cannot be predicted, and the statuses that may result.
+/// Why the effect of a new configuration on a sampled request cannot be predicted, and the statuses
+/// that may result.
 struct OpenQuestion(String, &'static [u16]);
 
 /// One sampled request with its replays under the served configuration and under the proposed one.
@@ -31,7 +32,8 @@ struct Comparison<'a> {
     schemas: &'a Schemas,
 }
 
-/// Replays a sampled request under the served and the draft configuration. `None` if its listener is no longer served.
+/// Replays a sampled request under the served and the draft configuration. `None` if its listener
+/// is no longer served.
 pub(super) fn compare(
     request: &SampledRequest,
     (served, draft): (&Replayer<'_>, &Replayer<'_>),
@@ -126,7 +128,8 @@ impl Comparison<'_> {
                 .collect();
             return;
         }
-        // A request that is refused today is not newly admitted just because its caller is taken as accepted.
+        // A request that is refused today is not newly admitted just because its caller is taken as
+        // accepted.
         let only_seems_admitted = is_refused(before)
             && !is_refused(after)
             && after.steps.is_caller_assumed
@@ -157,8 +160,9 @@ impl Comparison<'_> {
         judged.routes.push((route, at_route));
     }
 
-    /// Adds to `judged` how parameter and body validation treats the sampled request before and after the change. Refusals by schemas do
-    /// not count as expected new statuses, so a canary trial still fails a change that makes many requests invalid.
+    /// Adds to `judged` how parameter and body validation treats the sampled request before and
+    /// after the change. Refusals by schemas do not count as expected new statuses, so a canary
+    /// trial still fails a change that makes many requests invalid.
     fn add_checks(&self, judged: &mut JudgedRequest) {
         let routes = self
             .before
@@ -238,8 +242,9 @@ impl Comparison<'_> {
         }
     }
 
-    /// Whether the route's request validation may see another `Content-Type` or `Content-Encoding` than the sampled request shows, because
-    /// the header was redacted from the sample or the route sets it.
+    /// Whether the route's request validation may see another `Content-Type` or `Content-Encoding`
+    /// than the sampled request shows, because the header was redacted from the sample or the route
+    /// sets it.
     fn may_change_first(&self, route: &Route) -> bool {
         let is_unknown = |name| {
             self.request.headers.hides(name)
@@ -374,8 +379,8 @@ impl Comparison<'_> {
         open
     }
 
-    /// Reports a sampled request's outcome as unpredictable if its client IP may differ under the proposed configuration. The sample keeps
-    /// forwarded headers only as far as they were trusted.
+    /// Reports a sampled request's outcome as unpredictable if its client IP may differ under the
+    /// proposed configuration. The sample keeps forwarded headers only as far as they were trusted.
     fn caller_address(&self) -> Option<OpenQuestion> {
         let [served, draft] = [self.served, self.draft].map(|replayer| replayer.snapshot);
         let hop = self
@@ -402,7 +407,8 @@ impl Comparison<'_> {
         let is_external =
             |provider: &&Arc<AuthProvider>| matches!(provider.method, AuthMethod::External(_));
         if !after.is_caller_assumed {
-            // The draft decides by itself what an unknown answer has decided, so it is not known whom it newly admits.
+            // The draft decides by itself what an unknown answer has decided, so it is not known
+            // whom it newly admits.
             if !before.is_caller_assumed || is_refused(self.after) {
                 return None;
             }
@@ -462,7 +468,8 @@ impl Comparison<'_> {
         ))
     }
 
-    /// Whether the served and the proposed configuration authenticate and authorise the sampled request alike, whatever its credential was.
+    /// Whether the served and the proposed configuration authenticate and authorise the sampled
+    /// request alike, whatever its credential was.
     fn has_same_auth(&self) -> bool {
         let (Some(old), Some(new)) = (&self.before.steps.route, &self.after.steps.route) else {
             return false;
@@ -480,8 +487,9 @@ impl Comparison<'_> {
             && old.providers.iter().zip(&new.providers).all(is_same)
     }
 
-    /// Reports the outcome of a sampled request with a cookie as unpredictable if the route's CORS origins change. `cors` decides from
-    /// which web pages a credential in a cookie counts, and the recorded authentication results are for the route that served the request.
+    /// Reports the outcome of a sampled request with a cookie as unpredictable if the route's CORS
+    /// origins change. `cors` decides from which web pages a credential in a cookie counts, and the
+    /// recorded authentication results are for the route that served the request.
     fn cookie(&self, route: &Route) -> Option<OpenQuestion> {
         let old = self
             .before
@@ -579,8 +587,8 @@ impl Comparison<'_> {
         (is_lower && self.request.declared_length.is_none()).then(|| OpenQuestion(why(), &[413]))
     }
 
-    /// Returns reasons why a sampled request's outcome is unpredictable: one for each `require` condition that is added or removed and
-    /// reads a value that was not sampled.
+    /// Returns reasons why a sampled request's outcome is unpredictable: one for each `require`
+    /// condition that is added or removed and reads a value that was not sampled.
     fn conditions(&self, route: &Route) -> Vec<OpenQuestion> {
         let before = &self.before.steps;
         let after = &self.after.steps;
@@ -619,8 +627,8 @@ impl Comparison<'_> {
         open
     }
 
-    /// Returns reasons why a sampled request's outcome is unpredictable: one for each enforced external processor that would get the
-    /// request and is new to it or has changed.
+    /// Returns reasons why a sampled request's outcome is unpredictable: one for each enforced
+    /// external processor that would get the request and is new to it or has changed.
     fn processors(&self, route: &Route) -> Vec<OpenQuestion> {
         if is_refused(self.after) {
             return Vec::new();
@@ -653,8 +661,8 @@ impl Comparison<'_> {
             .collect()
     }
 
-    /// Returns reasons why a sampled request's outcome is unpredictable: one for each enforced limit that would count the request and is
-    /// new to it or has changed.
+    /// Returns reasons why a sampled request's outcome is unpredictable: one for each enforced
+    /// limit that would count the request and is new to it or has changed.
     fn limits(&self, route: &Route) -> Vec<OpenQuestion> {
         let before = &self.before.steps;
         let after = &self.after.steps;
@@ -666,7 +674,8 @@ impl Comparison<'_> {
             before.limits.contains(&limit.name)
                 && old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))
         };
-        // A caller that is only taken as accepted has no plan and no claims, so any limit of the route may count it.
+        // A caller that is only taken as accepted has no plan and no claims, so any limit of the
+        // route may count it.
         let counts = |limit: &Limit| after.limits.contains(&limit.name) && !is_same(limit);
         let may_count = |limit: &Limit| {
             after.is_caller_assumed
@@ -692,7 +701,8 @@ fn is_refused(replay: &Replay) -> bool {
     matches!(replay.outcome, Outcome::Refused(_))
 }
 
-/// Describes the outcome of replaying a sampled request, such as `redirect 301`, without any caller-supplied text.
+/// Describes the outcome of replaying a sampled request, such as `redirect 301`, without any
+/// caller-supplied text.
 fn outcome_text(replay: &Replay) -> String {
     match &replay.outcome {
         Outcome::Forward { service, .. } => format!("service {}", service.name),

@@ -1,5 +1,6 @@
-//! Prepares a proposed configuration for replaying sampled requests, without affecting the running node. Unchanged parts come from the
-//! served snapshot, which a replay only reads. The other parts get their own limiter, metrics and pools, which nothing uses.
+//! Prepares a proposed configuration for replaying sampled requests, without affecting the running
+//! node. Unchanged parts come from the served snapshot, which a replay only reads. The other parts
+//! get their own limiter, metrics and pools, which nothing uses.
 
 use crate::node::Node;
 use actors::limiter::{Limiter, LimiterOptions};
@@ -17,12 +18,14 @@ use std::{path::Path, sync::Arc};
 
 pub(super) struct PreparedDraft {
     pub(super) snapshot: Snapshot,
-    /// The authentication providers whose settings are unchanged in the proposed configuration, but whose key or password file has changed.
+    /// The authentication providers whose settings are unchanged in the proposed configuration, but
+    /// whose key or password file has changed.
     pub(super) providers_with_new_files: Vec<ProviderName>,
 }
 
 impl PreparedDraft {
-    /// Prepares a proposed configuration so that sampled requests can be replayed against it. Blocks while reading files.
+    /// Prepares a proposed configuration so that sampled requests can be replayed against it.
+    /// Blocks while reading files.
     pub(super) fn new(
         node: &Node,
         served: &Snapshot,
@@ -44,7 +47,8 @@ impl PreparedDraft {
             keys: &Arc::default(),
             pods: &PodWatches::new(world.clone()),
             now: world.now(),
-            // A changed service or provider must not share health, budgets or keys with the one that is served.
+            // A changed service or provider must not share health, budgets or keys with the one
+            // that is served.
             previous: None,
         };
         let read = |path: &Path| draft.carried.read(path).unwrap_or_else(|| disk.read(path));
@@ -78,8 +82,8 @@ impl PreparedDraft {
     }
 }
 
-/// Whether the key or password file of an authentication provider has changed. It uses the same test as a reload, which keeps the
-/// provider's verifier only if the file has the same content.
+/// Whether the key or password file of an authentication provider has changed. It uses the same
+/// test as a reload, which keeps the provider's verifier only if the file has the same content.
 fn has_new_file(
     served: &LiveProvider,
     draft: &GatewayConfig,

@@ -1,7 +1,9 @@
-//! Replays a sampled request through routing, authentication and limits under one configuration, without forwarding it.
+//! Replays a sampled request through routing, authentication and limits under one configuration,
+//! without forwarding it.
 //!
-//! Authentication providers give the results that were recorded with the sample, and every limit and service has room. Where the sample
-//! lacks something, the request goes on as if it passed, and the [`Replay`] says so.
+//! Authentication providers give the results that were recorded with the sample, and every limit
+//! and service has room. Where the sample lacks something, the request goes on as if it passed, and
+//! the [`Replay`] says so.
 
 use actors::{
     credentials::{
@@ -52,10 +54,12 @@ const HIDDEN_HOST: &str = "redacted.invalid";
 /// Replays sampled requests against one configuration, to find out how it would handle them.
 pub(super) struct Replayer<'a> {
     pub(super) snapshot: &'a Snapshot,
-    /// The authentication providers whose results, as recorded with sampled requests, are not valid for this configuration.
+    /// The authentication providers whose results, as recorded with sampled requests, are not valid
+    /// for this configuration.
     outdated_providers: &'a [ProviderName],
     wall: SystemTime,
-    /// A stand-in `Cookie` header for replays, with each cookie that a limit requires. `None` if no limit requires one.
+    /// A stand-in `Cookie` header for replays, with each cookie that a limit requires. `None` if no
+    /// limit requires one.
     required_cookies: Option<HeaderValue>,
 }
 
@@ -63,7 +67,8 @@ pub(super) struct Replayer<'a> {
 pub(super) struct Replay {
     pub(super) outcome: Outcome,
     pub(super) steps: ReplaySteps,
-    /// The validation that the replayed request would have to pass. `None` unless its route validates parameters or bodies.
+    /// The validation that the replayed request would have to pass. `None` unless its route
+    /// validates parameters or bodies.
     pub(super) checks: Option<ForeseenChecks>,
 }
 
@@ -72,7 +77,8 @@ pub(super) enum Outcome {
         service: Arc<ServiceConfig>,
         target: PathAndQuery,
     },
-    /// The gateway answers the request itself: with a fixed response, a redirect, or the response to a CORS preflight.
+    /// The gateway answers the request itself: with a fixed response, a redirect, or the response
+    /// to a CORS preflight.
     Answer {
         status: u16,
         location: Option<HeaderValue>,
@@ -83,21 +89,25 @@ pub(super) enum Outcome {
 
 #[derive(Default)]
 pub(super) struct ReplaySteps {
-    /// The normalised host of the replayed request. It is empty, as is `path`, if the request head was refused.
+    /// The normalised host of the replayed request. It is empty, as is `path`, if the request head
+    /// was refused.
     pub(super) host: String,
     pub(super) path: String,
     pub(super) route: Option<Arc<Route>>,
     pub(super) identity: Option<Arc<Identity>>,
-    /// Routes that may match the replayed request, or choose its API version, by a value that was not sampled, each with that value's name.
+    /// Routes that may match the replayed request, or choose its API version, by a value that was
+    /// not sampled, each with that value's name.
     pub(super) open_routes: Vec<(Arc<Route>, String)>,
     /// The authentication providers whose result for the replayed request is not known.
     pub(super) open_providers: Vec<Arc<AuthProvider>>,
-    /// Whether the replayed request's outcome depends on authentication providers with an unknown result (`open_providers`). The caller
-    /// then counts as accepted.
+    /// Whether the replayed request's outcome depends on authentication providers with an unknown
+    /// result (`open_providers`). The caller then counts as accepted.
     pub(super) is_caller_assumed: bool,
-    /// The CEL conditions that read a request value that was not sampled, each with that value's name. They are assumed to be true.
+    /// The CEL conditions that read a request value that was not sampled, each with that value's
+    /// name. They are assumed to be true.
     pub(super) open_conditions: Vec<(Arc<Expression>, String)>,
-    /// The CEL condition that has refused the replayed request, with the error if the condition could not be evaluated.
+    /// The CEL condition that has refused the replayed request, with the error if the condition
+    /// could not be evaluated.
     pub(super) refusing_condition: Option<(Arc<Expression>, Option<String>)>,
     /// The headers with an underscore in their name that the route lets pass.
     pub(super) underscored: Vec<HeaderName>,
@@ -135,7 +145,8 @@ impl<'a> Replayer<'a> {
         }
     }
 
-    /// Replays a sampled request under this configuration. `None` if the configuration lacks the request's listener.
+    /// Replays a sampled request under this configuration. `None` if the configuration lacks the
+    /// request's listener.
     pub(super) fn replay(&self, request: &SampledRequest) -> Option<Replay> {
         let listener = self
             .snapshot
@@ -195,7 +206,8 @@ impl<'a> Replayer<'a> {
         })
     }
 
-    /// Whether the provider `own` of this configuration gives the same result for every credential as `other` did.
+    /// Whether the provider `own` of this configuration gives the same result for every credential
+    /// as `other` did.
     pub(super) fn verifies_alike(&self, own: &AuthProvider, other: &AuthProvider) -> bool {
         let AuthProvider {
             header,
@@ -228,7 +240,8 @@ impl<'a> Replayer<'a> {
             .version(request.version)
             .uri(&*request.target);
         let (mut parts, ()) = head.body(()).ok()?.into_parts();
-        // Not UTF-8, so that it meets no condition on a value. It differs between requests, so that a `sticky` split spreads them.
+        // Not UTF-8, so that it meets no condition on a value. It differs between requests, so that
+        // a `sticky` split spreads them.
         let hidden =
             || HeaderValue::from_bytes(&[b"\xff", request.chance.to_string().as_bytes()].concat());
         for (name, value) in request.headers.iter() {
@@ -291,8 +304,9 @@ impl Outcome {
         }
     }
 
-    /// Returns the status of the replayed request's response if the gateway refuses the request or gives a configured answer. `None` if the
-    /// request is forwarded, or is for a built-in page such as a login page.
+    /// Returns the status of the replayed request's response if the gateway refuses the request or
+    /// gives a configured answer. `None` if the request is forwarded, or is for a built-in page
+    /// such as a login page.
     pub(super) fn status(&self) -> Option<u16> {
         match self {
             Self::Answer { status, .. } => Some(*status),
@@ -317,8 +331,9 @@ impl AdmitHooks for ReplayHooks<'_> {
         );
     }
 
-    /// Finds the route of a sampled request. A match condition on a value that was redacted from the sample is never met here, so the
-    /// routes that were passed over for that reason are looked at again.
+    /// Finds the route of a sampled request. A match condition on a value that was redacted from
+    /// the sample is never met here, so the routes that were passed over for that reason are looked
+    /// at again.
     fn find_route<'t>(
         &mut self,
         table: &'t RoutingTable,
@@ -460,8 +475,8 @@ impl AdmitHooks for ReplayHooks<'_> {
         SlotVerdict::Free
     }
 
-    /// Records which limits count the replayed request, but takes no tokens. Returning `None` leaves the decision to
-    /// [`Self::take_remotely`], which lets every request pass.
+    /// Records which limits count the replayed request, but takes no tokens. Returning `None`
+    /// leaves the decision to [`Self::take_remotely`], which lets every request pass.
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
         self.steps
             .limits
@@ -522,7 +537,8 @@ fn hides(request: &SampledRequest, parameter: &ApiParameter) -> bool {
     }
 }
 
-/// Whether the sampled request may have had a credential for this provider, such as in its header, query or cookie.
+/// Whether the sampled request may have had a credential for this provider, such as in its header,
+/// query or cookie.
 fn may_find_credential(provider: &AuthProvider, request: &SampledRequest) -> bool {
     matches!(
         provider.method,
@@ -537,8 +553,8 @@ fn may_find_credential(provider: &AuthProvider, request: &SampledRequest) -> boo
         || (provider.cookie.is_some() && request.headers.contains(&header::COOKIE))
 }
 
-/// Collects the routes that a sampled request fails to match because their conditions need a value that was not recorded in the sample,
-/// best match first.
+/// Collects the routes that a sampled request fails to match because their conditions need a value
+/// that was not recorded in the sample, best match first.
 struct HiddenConditions<'a> {
     request: &'a SampledRequest,
     routes: Vec<(Arc<Route>, String)>,

@@ -1,7 +1,9 @@
-//! Checks the shape of a body (its structure and types, without values) against a JSON Schema, as far as that is possible.
+//! Checks the shape of a body (its structure and types, without values) against a JSON Schema, as
+//! far as that is possible.
 //!
-//! A rule that depends on a value stays undecided and is called open. A body that has passed one schema has met all of that schema's open
-//! rules, so another schema can refuse it only for a violation that the shape shows, or for a new open rule.
+//! A rule that depends on a value stays undecided and is called open. A body that has passed one
+//! schema has met all of that schema's open rules, so another schema can refuse it only for a
+//! violation that the shape shows, or for a new open rule.
 
 use data_plane::{
     bodies::shape::of_json,
@@ -15,12 +17,13 @@ use std::{
     hash::{Hash, Hasher},
 };
 
-/// The deepest recursion when a body's shape is checked. Schemas may refer to themselves, and nested alternatives multiply.
+/// The deepest recursion when a body's shape is checked. Schemas may refer to themselves, and
+/// nested alternatives multiply.
 const DEPTH_MAX: usize = 150;
 const STEPS_MAX: usize = 50_000;
 
-/// The JSON Schema keywords that cannot be checked against a sampled body's shape (its structure, without values): they depend on sibling
-/// keywords, or on names and order, which a shape lacks.
+/// The JSON Schema keywords that cannot be checked against a sampled body's shape (its structure,
+/// without values): they depend on sibling keywords, or on names and order, which a shape lacks.
 const OF_OBJECTS: [&str; 6] = [
     "patternProperties",
     "propertyNames",
@@ -38,7 +41,8 @@ const OF_LISTS: [&str; 6] = [
     "unevaluatedItems",
 ];
 
-/// The JSON Schema of a body, as [`config::BodySchema::source`] has it, with cached hashes of its subschemas.
+/// The JSON Schema of a body, as [`config::BodySchema::source`] has it, with cached hashes of its
+/// subschemas.
 pub(super) struct Schema {
     root: Value,
     /// Cached digests of the schema's parts, by memory address.
@@ -51,8 +55,8 @@ pub(super) struct Fit {
     pub(super) open: Vec<OpenRule>,
 }
 
-/// A way in which a request body violates its JSON Schema. Paths contain only property names that occur in the schema, and `*` for others.
-/// The path of the whole body is empty.
+/// A way in which a request body violates its JSON Schema. Paths contain only property names that
+/// occur in the schema, and `*` for others. The path of the whole body is empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
     Missing(String),
@@ -64,13 +68,15 @@ pub(super) enum Fault {
 pub(super) struct OpenRule {
     pub(super) path: String,
     pub(super) keyword: String,
-    /// Identifies the part of a sampled body's structure that the schema rule applies to, by its memory address.
+    /// Identifies the part of a sampled body's structure that the schema rule applies to, by its
+    /// memory address.
     part: usize,
     value: Value,
 }
 
 impl OpenRule {
-    /// Creates a schema rule that is compared only by its keyword and `digest`, without being interpreted.
+    /// Creates a schema rule that is compared only by its keyword and `digest`, without being
+    /// interpreted.
     pub(super) fn opaque(path: String, keyword: &str, digest: u64) -> Self {
         Self {
             path,
@@ -112,7 +118,8 @@ impl Fit {
         self.open.append(&mut more.open);
     }
 
-    /// Hashes the result of a schema check, so that two results that accept the same values have the same hash.
+    /// Hashes the result of a schema check, so that two results that accept the same values have
+    /// the same hash.
     fn digest(&self) -> u64 {
         let mut rules: Vec<_> = self
             .open
@@ -141,7 +148,8 @@ impl Schema {
         }
     }
 
-    /// Checks a sampled body's shape (its structure and types) against this JSON Schema. `salt` is the salt of the hashes in the shape.
+    /// Checks a sampled body's shape (its structure and types) against this JSON Schema. `salt` is
+    /// the salt of the hashes in the shape.
     pub(super) fn fit(&self, shape: &Shape, salt: u64) -> Fit {
         let mut walk = Walk {
             schema: self,
@@ -172,7 +180,8 @@ impl Schema {
         self.root.pointer(str::from_utf8(&pointer).ok()?)
     }
 
-    /// Hashes a part of the schema and all that it refers to, whatever the names of definitions are.
+    /// Hashes a part of the schema and all that it refers to, whatever the names of definitions
+    /// are.
     fn digest(&self, part: &Value) -> u64 {
         *self
             .digests
@@ -238,7 +247,8 @@ struct Walk<'s> {
     depth: usize,
 }
 
-/// A JSON subschema, with the part of a sampled body's structure that is checked against it and the path of that part.
+/// A JSON subschema, with the part of a sampled body's structure that is checked against it and the
+/// path of that part.
 #[derive(Clone, Copy)]
 struct Place<'p> {
     schema: &'p Value,

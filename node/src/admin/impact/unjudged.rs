@@ -1,5 +1,5 @@
-//! Names the configuration changes whose effect replaying sampled requests cannot show, because a replay ends before an endpoint is chosen
-//! and called.
+//! Names the configuration changes whose effect replaying sampled requests cannot show, because a
+//! replay ends before an endpoint is chosen and called.
 
 use config::{GatewayConfig, Route, ServiceConfig};
 use std::collections::{BTreeSet, HashMap};
@@ -126,7 +126,8 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
         .map(|(part, _)| part)
 }
 
-/// Returns the body transformations of a route, its API versions and its operations, as strings for comparison.
+/// Returns the body transformations of a route, its API versions and its operations, as strings for
+/// comparison.
 fn bodies(route: &Route) -> BTreeSet<String> {
     let of = |route: &Route| {
         serde_json::json!([

@@ -1,5 +1,5 @@
-//! Computes the most requests that a limit admits for one key while nodes or regions cannot reach each other. `docs/how/limits.md` explains
-//! the numbers.
+//! Computes the most requests that a limit admits for one key while nodes or regions cannot reach
+//! each other. `docs/how/limits.md` explains the numbers.
 
 use api::limits::LimitWorstCase;
 use cluster::member::{ClusterView, MemberLiveness};
@@ -19,8 +19,8 @@ impl ClusterSize {
         regions: 1,
     };
 
-    /// Counts the nodes and regions of a cluster. Members that are gone count too, because they may still serve. Those that have left do
-    /// not.
+    /// Counts the nodes and regions of a cluster. Members that are gone count too, because they may
+    /// still serve. Those that have left do not.
     pub(super) fn of(view: &ClusterView) -> Self {
         let there = || {
             view.members
@@ -95,8 +95,9 @@ impl ClusterSize {
         }
     }
 
-    /// Computes the most requests that a concurrency limit admits at once, with and without network partitions. Each group of nodes that
-    /// reach each other admits the limit, plus one request for each node of the group after the first.
+    /// Computes the most requests that a concurrency limit admits at once, with and without network
+    /// partitions. Each group of nodes that reach each other admits the limit, plus one request for
+    /// each node of the group after the first.
     fn worst_case_at_once(self, slots: u64, scope: LimitScope) -> LimitWorstCase {
         let Self { nodes, regions } = self;
         let in_groups = |groups: u64| {

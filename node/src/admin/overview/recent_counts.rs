@@ -5,16 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The interval at which counter totals are saved for computing recent rates. The measured window is one to two intervals long, plus the
-/// time between two queries.
+/// The interval at which counter totals are saved for computing recent rates. The measured window
+/// is one to two intervals long, plus the time between two queries.
 const STEP: Duration = Duration::from_secs(4);
 
-/// The longest time between two queries for recent request counts. After a longer one, counting starts again.
+/// The longest time between two queries for recent request counts. After a longer one, counting
+/// starts again.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 pub(super) type Counts<const N: usize> = [u64; N];
 
-/// Two earlier snapshots of named counters, from which their recent increase is computed. Counters at zero are left out.
+/// Two earlier snapshots of named counters, from which their recent increase is computed. Counters
+/// at zero are left out.
 #[derive(Default)]
 pub(super) struct CountWindow<const N: usize> {
     older: Option<Totals<N>>,
@@ -27,8 +29,8 @@ struct Totals<const N: usize> {
 }
 
 impl<const N: usize> CountWindow<N> {
-    /// Takes the current totals of named counters, and returns the length of the recent time window and each counter's increase in it.
-    /// Totals with the same name are added up.
+    /// Takes the current totals of named counters, and returns the length of the recent time window
+    /// and each counter's increase in it. Totals with the same name are added up.
     pub(super) fn advance<'a>(
         &mut self,
         totals: impl Iterator<Item = (&'a str, Counts<N>)>,

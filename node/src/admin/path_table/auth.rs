@@ -1,4 +1,5 @@
-//! The admin API paths for authentication providers, certificates, the tokens of operators, and the audit log.
+//! The admin API paths for authentication providers, certificates, the tokens of operators, and the
+//! audit log.
 
 use super::{
     ADMINS, AdminPath, CLIENTS, GUARDED, LIST, NODE, ONCE, PathChanges, TOKENS, WAIT, delete, get,

@@ -1,4 +1,5 @@
-//! The admin API paths for configuration documents, and for the routes, services and limits in them.
+//! The admin API paths for configuration documents, and for the routes, services and limits in
+//! them.
 
 use super::{
     AdminHandler, AdminOperation, AdminPath, CLUSTER, LIST, NODE, PathChanges, delete, get,

@@ -1,4 +1,5 @@
-//! The admin API paths for traffic statistics, and for the summaries on the first page of the web console.
+//! The admin API paths for traffic statistics, and for the summaries on the first page of the web
+//! console.
 
 use super::{AdminPath, CLUSTER, NODE, get, operations};
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Follows the report of `shoal backup`. The list of problems does not read it itself, so that it never waits for a disk.
+/// Follows the report of `shoal backup`. The list of problems does not read it itself, so that it
+/// never waits for a disk.
 pub(super) async fn keep_reading(node: &Node) {
     while let Some(directory) = node.state_dir.clone() {
         let disk = node.world.disk();

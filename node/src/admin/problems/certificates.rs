@@ -8,8 +8,8 @@ use data_plane::{
 };
 use std::time::Duration;
 
-/// How long before its expiry a certificate file, which is renewed by hand, is reported. The alert `ShoalCertificateFileEnds` uses the same
-/// time.
+/// How long before its expiry a certificate file, which is renewed by hand, is reported. The alert
+/// `ShoalCertificateFileEnds` uses the same time.
 const FILE_ENDS_SOON: Duration = Duration::from_secs(14 * 86_400);
 
 pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems) {

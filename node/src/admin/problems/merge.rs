@@ -1,4 +1,5 @@
-//! Merges the health problems of all members into one list, and summarizes it for `shoal status` and the console.
+//! Merges the health problems of all members into one list, and summarizes it for `shoal status`
+//! and the console.
 
 use super::shown;
 use crate::admin::{reply::read_pages, watch::rounded};
@@ -137,7 +138,8 @@ fn known_kind(problem: &NodeProblem) -> Option<ProblemKind> {
         .find(|kind| kind.facts().name == problem.kind)
 }
 
-/// Judges each subject by the sum over the nodes at which it has had trouble. Each of them may have too few requests for a verdict.
+/// Judges each subject by the sum over the nodes at which it has had trouble. Each of them may have
+/// too few requests for a verdict.
 fn judge_sums(pages: &mut [(Arc<str>, NodeProblems)], wall: SystemTime) -> Vec<NodeProblem> {
     let mut sums = BTreeMap::<_, (SubjectOutcomes, BTreeSet<String>)>::new();
     for (member, page) in pages {
@@ -204,7 +206,8 @@ fn join(known: &mut NodeProblem, other: NodeProblem) {
     }
 }
 
-/// Summarizes health problems of one kind as one entry for `shoal status` and the console. `problems` must not be empty.
+/// Summarizes health problems of one kind as one entry for `shoal status` and the console.
+/// `problems` must not be empty.
 fn finding(problems: &[NodeProblem]) -> Finding {
     let detail = |NodeProblem {
                       subject,

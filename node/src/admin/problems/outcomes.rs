@@ -1,4 +1,5 @@
-//! Reports the listeners, providers, routes and services whose requests fail, whatever the cause, and output that is dropped.
+//! Reports the listeners, providers, routes and services whose requests fail, whatever the cause,
+//! and output that is dropped.
 
 use crate::{admin::watch::rounded, node::Node};
 use api::outcomes::{SubjectKind, SubjectOutcomes};
@@ -134,7 +135,8 @@ pub(super) fn report(
     troubled
 }
 
-/// Returns the change of the configuration in the time `within` before the moment that was so long `ago`.
+/// Returns the change of the configuration in the time `within` before the moment that was so long
+/// `ago`.
 fn reload_before(node: &Node, ago: Duration, within: Duration) -> Option<Event> {
     let until = node.world.wall_time() - ago;
     node.telemetry

@@ -3,10 +3,12 @@
 use crate::{admin::queues, node::Node};
 use data_plane::telemetry::problems::{FoundProblems, ProblemKind};
 
-/// A queue's deliveries count as failing if a message has waited this many milliseconds, and an attempt failed within that time.
+/// A queue's deliveries count as failing if a message has waited this many milliseconds, and an
+/// attempt failed within that time.
 const LATE_MS: u64 = 30_000;
 
-/// The percentage at which a queue counts as nearly full. The alert `ShoalQueueNearlyFull` uses the same.
+/// The percentage at which a queue counts as nearly full. The alert `ShoalQueueNearlyFull` uses the
+/// same.
 const FULL_PERCENT: u64 = 80;
 
 pub(super) fn report(node: &Node, found: &mut FoundProblems) {

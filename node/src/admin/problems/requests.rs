@@ -1,5 +1,5 @@
-//! Derives the node's health problems from recent failed, slow and refused requests. Anything that callers can cause by themselves is
-//! reported only as a note.
+//! Derives the node's health problems from recent failed, slow and refused requests. Anything that
+//! callers can cause by themselves is reported only as a note.
 
 use data_plane::telemetry::problems::{
     FoundProblems, ProblemKind,
@@ -7,13 +7,15 @@ use data_plane::telemetry::problems::{
 };
 use std::time::{Duration, Instant};
 
-/// The number of recent failures of one resource, such as a processor or a listener, that counts as a health problem.
+/// The number of recent failures of one resource, such as a processor or a listener, that counts as
+/// a health problem.
 const FAILURES_MIN: u64 = 5;
 
 /// The number of recent failed logins that counts as a problem. It is low because logins are rare.
 const FAILED_LOGINS_MIN: u64 = 2;
 
-/// For this long after its last refusal, a limit is reported among the node's problems as refusing requests.
+/// For this long after its last refusal, a limit is reported among the node's problems as refusing
+/// requests.
 const LIMITED_FOR: Duration = Duration::from_secs(10);
 
 pub(super) type Tallies = [(Symptom, String, Tally)];

@@ -1,4 +1,5 @@
-//! Detects health problems of services and their endpoints. Services that have had no request and have no probes are skipped.
+//! Detects health problems of services and their endpoints. Services that have had no request and
+//! have no probes are skipped.
 
 use super::requests::Tallies;
 use crate::node::Node;
@@ -10,12 +11,12 @@ use data_plane::{
 };
 use std::time::{Duration, Instant};
 
-/// How long an endpoint's failure counts as a problem. Without probes, only a request shows that it works again, so an older failure says
-/// nothing.
+/// How long an endpoint's failure counts as a problem. Without probes, only a request shows that it
+/// works again, so an older failure says nothing.
 const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(45);
 
-/// An endpoint is reported as slow if it has had at least this many slow requests lately, and its latency is at least `SLOWER_BY` times
-/// that of the fastest other endpoint of its service.
+/// An endpoint is reported as slow if it has had at least this many slow requests lately, and its
+/// latency is at least `SLOWER_BY` times that of the fastest other endpoint of its service.
 const SLOW_REQUESTS_MIN: u64 = 3;
 const SLOWER_BY: u32 = 10;
 

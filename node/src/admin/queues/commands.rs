@@ -1,4 +1,5 @@
-//! Runs an operator's queue command on all members. The part of a command that concerns a broker runs on only one member.
+//! Runs an operator's queue command on all members. The part of a command that concerns a broker
+//! runs on only one member.
 
 use crate::{
     admin::{AdminError, AdminRequest, AdminResult, Reply},
@@ -24,10 +25,12 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// The most times that members are polled for the end of an operator's command on a message queue, each time for a second.
+/// The most times that members are polled for the end of an operator's command on a message queue,
+/// each time for a second.
 const ROUNDS_MAX: usize = 12 * 3_600;
 
-/// A member's result of a command on a queue, or why that is not known. `None` if the member has no such queue.
+/// A member's result of a command on a queue, or why that is not known. `None` if the member has no
+/// such queue.
 type CommandAnswer = Result<Option<QueueOrderResult>, String>;
 
 fn invalid(detail: impl ToString) -> AdminError {
@@ -95,8 +98,8 @@ impl AdminRequest<'_> {
     }
 }
 
-/// Runs an operator's command on a message queue at all members. Only some members may have files of the queue, and they may have them even
-/// while the queue is stored in a broker.
+/// Runs an operator's command on a message queue at all members. Only some members may have files
+/// of the queue, and they may have them even while the queue is stored in a broker.
 pub(in crate::admin) async fn order_all(
     node: &Arc<Node>,
     mut command: QueueCommand,
@@ -140,8 +143,8 @@ pub(in crate::admin) async fn order_all(
     Ok(QueueOrderReport { nodes, silent })
 }
 
-/// Sends an operator's command on a message queue to all members, and polls those that are still working on it. This node's answer comes
-/// first.
+/// Sends an operator's command on a message queue to all members, and polls those that are still
+/// working on it. This node's answer comes first.
 async fn command_members(
     node: &Node,
     own_name: Arc<str>,
@@ -187,8 +190,8 @@ fn read_answer(page: Value) -> CommandAnswer {
     serde_json::from_value(page).map_err(|error| error.to_string())
 }
 
-/// Carries out an operator's queue command at the message broker. All nodes share the broker, so only one does it. `None` if no broker is
-/// concerned.
+/// Carries out an operator's queue command at the message broker. All nodes share the broker, so
+/// only one does it. `None` if no broker is concerned.
 async fn command_broker(
     node: &Arc<Node>,
     config: Option<Arc<QueueConfig>>,
@@ -266,7 +269,8 @@ fn stream<'a>(node: &'a Node, queue: &'a Queue) -> RedisQueue<'a> {
     }
 }
 
-/// Applies an operator's command to the dead letters in a queue's broker, which is Redis unless there is a `config`.
+/// Applies an operator's command to the dead letters in a queue's broker, which is Redis unless
+/// there is a `config`.
 async fn visit_dead_letters(
     node: &Node,
     queue: &Arc<Queue>,
@@ -288,7 +292,8 @@ async fn visit_dead_letters(
     }
 }
 
-/// Removes a queue from the recorded backlog of an absent node. If that node comes back, it reports its backlog again.
+/// Removes a queue from the recorded backlog of an absent node. If that node comes back, it reports
+/// its backlog again.
 async fn forget(node: &Node, name: &str, queue: &str) -> Result<QueueOrderReport, AdminError> {
     let cluster = node.cluster_node.as_ref().ok_or(AdminError::NoCluster)?;
     let mut backlog = node.records.backlog_of(name);

@@ -1,12 +1,13 @@
-//! Finds actors (supervised background tasks) that were restarted since the last check. Actors that were restarted together with their
-//! supervisor are left out.
+//! Finds actors (supervised background tasks) that were restarted since the last check. Actors that
+//! were restarted together with their supervisor are left out.
 
 use actors::runtime::inspect::{ActorPath, ActorStatus, ActorTree};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub(super) struct ActorWatch {
-    /// The total restart count of all actors at the last check. While it stays the same, the counts of individual actors are not compared.
+    /// The total restart count of all actors at the last check. While it stays the same, the counts
+    /// of individual actors are not compared.
     total: u64,
     /// The restart count of each actor that was ever restarted.
     restarts: BTreeMap<ActorPath, u64>,

@@ -18,7 +18,8 @@ const WARNINGS: [Duration; 4] = [
 
 #[derive(Default)]
 pub(super) struct CertificateWatch {
-    /// For each certificate file, the expiry time and the number of expiry warnings that have become due.
+    /// For each certificate file, the expiry time and the number of expiry warnings that have
+    /// become due.
     known: BTreeMap<PathBuf, (SystemTime, usize)>,
 }
 
@@ -30,8 +31,8 @@ pub(super) enum CertificateChange {
 }
 
 impl CertificateWatch {
-    /// Returns the certificate files that were renewed, have expired, or are due for a warning. `certificates` are all that the node
-    /// presents.
+    /// Returns the certificate files that were renewed, have expired, or are due for a warning.
+    /// `certificates` are all that the node presents.
     pub(super) fn update<'a>(
         &mut self,
         certificates: impl Iterator<Item = (&'a Path, SystemTime)>,

@@ -1,8 +1,10 @@
-//! Decides when to report that an endpoint has been taken out of load balancing, and that it is back.
+//! Decides when to report that an endpoint has been taken out of load balancing, and that it is
+//! back.
 //!
-//! An endpoint that keeps failing is ejected repeatedly, with a few test requests in between. That counts as one outage, which is reported
-//! when it begins, when its cause changes, and when it ends. Unlike `outbound/upstream/outage.rs`, this module delays no reports, because
-//! it reads health verdicts that the health policy has already debounced.
+//! An endpoint that keeps failing is ejected repeatedly, with a few test requests in between. That
+//! counts as one outage, which is reported when it begins, when its cause changes, and when it
+//! ends. Unlike `outbound/upstream/outage.rs`, this module delays no reports, because it reads
+//! health verdicts that the health policy has already debounced.
 
 use actors::service::EndpointVerdict;
 use config::ServiceName;
@@ -32,8 +34,9 @@ pub(super) enum EndpointChange {
 }
 
 impl EndpointWatch {
-    /// Takes an endpoint's current health verdict, and returns the event to report, if any: that the endpoint is out of load balancing, or
-    /// that it is back. `since` is when the endpoint got this verdict.
+    /// Takes an endpoint's current health verdict, and returns the event to report, if any: that
+    /// the endpoint is out of load balancing, or that it is back. `since` is when the endpoint got
+    /// this verdict.
     pub(super) fn update(
         &mut self,
         service: &ServiceName,
@@ -76,8 +79,9 @@ impl EndpointWatch {
         })
     }
 
-    /// Ends a round of health checks; call it after `update` for all endpoints. It forgets the outages of endpoints that were not updated,
-    /// which are gone from the configuration or from DNS.
+    /// Ends a round of health checks; call it after `update` for all endpoints. It forgets the
+    /// outages of endpoints that were not updated, which are gone from the configuration or from
+    /// DNS.
     pub(super) fn end_round(&mut self) {
         let round = self.round;
         self.outages.retain(|_, outage| outage.round == round);
@@ -91,8 +95,8 @@ mod tests {
     use super::*;
     use EndpointVerdict::{Draining, Ejected, HalfOpen, Healthy, Open, Unhealthy};
 
-    /// Gives an `EndpointWatch` one health verdict per second, and asserts which changes it reports in which second. `None` stands for an
-    /// endpoint that does not exist in that second.
+    /// Gives an `EndpointWatch` one health verdict per second, and asserts which changes it reports
+    /// in which second. `None` stands for an endpoint that does not exist in that second.
     fn check(verdicts: &[Option<EndpointVerdict>], expected: &[(usize, EndpointChange)]) {
         let (mut watch, start) = (EndpointWatch::default(), Instant::now());
         let (service, endpoint) = (ServiceName::new("shop"), Arc::from("10.0.0.1:80"));

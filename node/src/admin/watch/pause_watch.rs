@@ -1,14 +1,18 @@
-//! Detects that this node was paused for a while. Its peers cannot distinguish that from a network partition.
+//! Detects that this node was paused for a while. Its peers cannot distinguish that from a network
+//! partition.
 //!
-//! A stopped process or a paused machine makes a timer late. The monotonic clock of a suspended machine stands still, so only the wall
-//! clock shows the gap. Setting the wall clock looks the same.
+//! A stopped process or a paused machine makes a timer late. The monotonic clock of a suspended
+//! machine stands still, so only the wall clock shows the gap. Setting the wall clock looks the
+//! same.
 
 use std::time::{Duration, Instant, SystemTime};
 
-/// The time between two checks for pauses of the node's process. A pause may have been up to this much longer than reported.
+/// The time between two checks for pauses of the node's process. A pause may have been up to this
+/// much longer than reported.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The shortest pause of the node's process that is reported. A busy machine has shorter ones, and they make no member count as gone.
+/// The shortest pause of the node's process that is reported. A busy machine has shorter ones, and
+/// they make no member count as gone.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,5 +1,5 @@
-//! Decides when to report that a limit has started or stopped refusing requests. A burst of refusals produces two events, regardless of how
-//! many requests were refused.
+//! Decides when to report that a limit has started or stopped refusing requests. A burst of
+//! refusals produces two events, regardless of how many requests were refused.
 
 use config::LimitName;
 use std::{
@@ -7,7 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A burst of refusals is over after this time without one. A limit of a few requests per minute refuses during only part of each minute.
+/// A burst of refusals is over after this time without one. A limit of a few requests per minute
+/// refuses during only part of each minute.
 const QUIET: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -38,8 +39,8 @@ pub(super) enum RefusalChange {
 }
 
 impl RefusalWatch {
-    /// Returns whether a burst of refusals has begun or ended. `counted` is how many requests the limit has refused since it was first
-    /// seen.
+    /// Returns whether a burst of refusals has begun or ended. `counted` is how many requests the
+    /// limit has refused since it was first seen.
     pub(super) fn update(
         &mut self,
         limit: &LimitName,
@@ -73,8 +74,8 @@ impl RefusalWatch {
         }
     }
 
-    /// Ends a round of checks for refusals; call it after `update` for all limits. It forgets the limits that were not updated, which the
-    /// configuration no longer has.
+    /// Ends a round of checks for refusals; call it after `update` for all limits. It forgets the
+    /// limits that were not updated, which the configuration no longer has.
     pub(super) fn end_round(&mut self) {
         let round = self.round;
         self.limits.retain(|_, refusals| refusals.round == round);

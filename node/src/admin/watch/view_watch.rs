@@ -1,5 +1,5 @@
-//! Decides when to report that members disagree about the cluster's membership: not at once, because gossip takes some seconds to reach all
-//! of them.
+//! Decides when to report that members disagree about the cluster's membership: not at once,
+//! because gossip takes some seconds to reach all of them.
 
 use cluster::{
     member::{ClusterView, Member},
@@ -10,7 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long the nodes' views of the cluster's membership must differ, or agree again, before that is reported.
+/// How long the nodes' views of the cluster's membership must differ, or agree again, before that
+/// is reported.
 const SETTLED: Duration = Duration::from_secs(10);
 
 /// The most "A does not see B" pairs of members that an event names. Further ones are only counted.
@@ -22,13 +23,15 @@ pub(super) type UnseenMember = (Arc<str>, Arc<str>);
 #[derive(Default)]
 pub(super) struct ViewWatch {
     is_reported: bool,
-    /// Since when the current state (whether the members' views of the cluster agree) has differed from the state that was last reported.
+    /// Since when the current state (whether the members' views of the cluster agree) has differed
+    /// from the state that was last reported.
     changed: Option<Instant>,
 }
 
 impl ViewWatch {
-    /// Takes whether the nodes' views of the cluster's membership differ now. Returns that value once it has contradicted the last report
-    /// for `SETTLED`, so that it should be reported, and otherwise `None`.
+    /// Takes whether the nodes' views of the cluster's membership differ now. Returns that value
+    /// once it has contradicted the last report for `SETTLED`, so that it should be reported, and
+    /// otherwise `None`.
     pub(super) fn update(&mut self, differ: bool, now: Instant) -> Option<bool> {
         if differ == self.is_reported {
             self.changed = None;
@@ -43,7 +46,8 @@ impl ViewWatch {
     }
 }
 
-/// Returns the pairs of live members in which the first, a member of this region, has published that it does not see the second.
+/// Returns the pairs of live members in which the first, a member of this region, has published
+/// that it does not see the second.
 pub(super) fn unseen_members(view: &ClusterView) -> Vec<UnseenMember> {
     let matrix = VisibilityMatrix::of(view);
     let is_alive = |name: &Arc<str>| view.members.get(name).is_some_and(Member::is_alive);

@@ -152,7 +152,8 @@ pub(super) fn actor_text(
     out
 }
 
-/// Formats an actor's history: one line for each time that it was started, with how long it ran and how it ended, the latest last.
+/// Formats an actor's history: one line for each time that it was started, with how long it ran and
+/// how it ended, the latest last.
 pub(super) fn history_text(history: &ActorHistory) -> String {
     let mut out = format!("{}  {}\n", history.id, history.kind);
     if history.lives.is_empty() {

@@ -9,7 +9,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The extension of a backup that lacks something of an earlier one. No release takes such a file for the latest.
+/// The extension of a backup that lacks something of an earlier one. No release takes such a file
+/// for the latest.
 pub(super) const INCOMPLETE: &str = "incomplete";
 
 pub(super) struct BackupDirectory(Vec<BackupFile>);
@@ -43,7 +44,8 @@ pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
 }
 
 impl BackupFile {
-    /// Reads the node and the time from a backup's file name. `None` for a file that `shoal backup` has not named.
+    /// Reads the node and the time from a backup's file name. `None` for a file that `shoal backup`
+    /// has not named.
     fn of(path: PathBuf) -> Option<Self> {
         let is_complete = path
             .extension()
@@ -104,8 +106,8 @@ impl BackupDirectory {
             .filter(move |file| !file.is_complete && node.is_none_or(|node| file.node == node))
     }
 
-    /// The time of the newest backup that is younger than `every`. One from far in the future was made with a wrong clock, and does not
-    /// count.
+    /// The time of the newest backup that is younger than `every`. One from far in the future was
+    /// made with a wrong clock, and does not count.
     pub(super) fn recent(
         &self,
         node: Option<&str>,

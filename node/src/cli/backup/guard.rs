@@ -1,4 +1,5 @@
-//! Compares a node's state with the backups that a new one would take the place of: the newest of this node, and the newest of its cluster.
+//! Compares a node's state with the backups that a new one would take the place of: the newest of
+//! this node, and the newest of its cluster.
 
 use super::{
     STREAM,
@@ -40,7 +41,8 @@ impl BackupJob<'_> {
             Author::ThisNode,
             state,
         )?;
-        // A node without a cluster may share the directory with unrelated ones, or have got a new name.
+        // A node without a cluster may share the directory with unrelated ones, or have got a new
+        // name.
         if self.here.node.cluster.is_some()
             || own.is_none()
                 && (!state.has_clients() || directory.incomplete(self.own_name()).next().is_some())
@@ -100,7 +102,8 @@ impl BackupJob<'_> {
         )
     }
 
-    /// Returns when this state was last backed up to this place, by the report that is a part of it.
+    /// Returns when this state was last backed up to this place, by the report that is a part of
+    /// it.
     pub(super) fn last_reported(&self) -> Option<SystemTime> {
         let report = BackupReport::read(&*self.context.world.disk(), &self.here.directory).ok()?;
         let made = report
@@ -109,7 +112,8 @@ impl BackupJob<'_> {
         UNIX_EPOCH.checked_add(Duration::from_secs(made.saturating_add(1)))
     }
 
-    /// Returns `false` if the file says nothing about this state: it is gone, damaged, or of another cluster.
+    /// Returns `false` if the file says nothing about this state: it is gone, damaged, or of
+    /// another cluster.
     fn compare_with(
         &self,
         file: &Path,

@@ -60,7 +60,8 @@ impl BackupJob<'_> {
         (!self.args.any_node).then_some(&*self.here.node.name)
     }
 
-    /// Reads the directory of the backups. `None` if the backup goes to a file or to standard output.
+    /// Reads the directory of the backups. `None` if the backup goes to a file or to standard
+    /// output.
     pub(super) fn directory(&self) -> Result<Option<BackupDirectory>, CliError> {
         let flag = self
             .args
@@ -139,7 +140,8 @@ impl BackupJob<'_> {
         Ok(made)
     }
 
-    /// Saves a state that must not become the latest backup, because it may have keys that were created after its loss.
+    /// Saves a state that must not become the latest backup, because it may have keys that were
+    /// created after its loss.
     fn set_aside(
         &self,
         backup: &Backup,

@@ -21,7 +21,8 @@ pub(super) struct Reporter<'a> {
 }
 
 impl<'a> Reporter<'a> {
-    /// `here` is `None` if the configuration cannot be read, which is reported too if the environment names the `state_dir`.
+    /// `here` is `None` if the configuration cannot be read, which is reported too if the
+    /// environment names the `state_dir`.
     pub(super) fn new(
         args: &BackupArgs,
         to: &Path,
@@ -103,7 +104,8 @@ impl<'a> Reporter<'a> {
     }
 }
 
-/// Returns `None` if the result is not reported: an operator who makes a single backup sees its failure, and must not hide another's.
+/// Returns `None` if the result is not reported: an operator who makes a single backup sees its
+/// failure, and must not hide another's.
 fn next_report(
     before: Option<BackupReport>,
     blank: &BackupReport,

@@ -25,8 +25,8 @@ use std::{
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct RestoreArgs {
-    /// The file that `shoal backup` wrote, - for standard input, or a directory. From a directory, this node's newest backup is used, or
-    /// else the newest of any node.
+    /// The file that `shoal backup` wrote, - for standard input, or a directory. From a directory,
+    /// this node's newest backup is used, or else the newest of any node.
     file: PathBuf,
     /// The configuration file of this node; ./shoal.toml if not set.
     #[arg(short, long, value_name = "FILE", env = "SHOAL_CONFIG")]
@@ -34,8 +34,8 @@ pub(in crate::cli) struct RestoreArgs {
     /// Only check that the backup can be read, and show what is in it.
     #[arg(long)]
     check: bool,
-    /// Do nothing if the node already has state, such as when a pod restarts. Usage statistics and queues from another node's backup are
-    /// not restored.
+    /// Do nothing if the node already has state, such as when a pod restarts. Usage statistics and
+    /// queues from another node's backup are not restored.
     #[arg(long, conflicts_with = "check")]
     if_empty: bool,
     #[command(flatten)]
@@ -53,7 +53,8 @@ pub(in crate::cli) struct OpenedBackup {
 }
 
 impl OpenedBackup {
-    /// Reads and decrypts a backup. From a directory it takes the newest backup of `node`, or else the newest of all.
+    /// Reads and decrypts a backup. From a directory it takes the newest backup of `node`, or else
+    /// the newest of all.
     pub(in crate::cli) fn open(
         path: &Path,
         node: Option<&str>,
@@ -105,7 +106,8 @@ impl OpenedBackup {
         })
     }
 
-    /// Returns the region's CA and the keyring, as the region's Kubernetes Secret had them when the backup was made.
+    /// Returns the region's CA and the keyring, as the region's Kubernetes Secret had them when the
+    /// backup was made.
     pub(in crate::cli) fn region_secret(
         &self,
         cluster: &str,
@@ -147,8 +149,8 @@ fn origin(label: &BackupLabel) -> String {
     }
 }
 
-/// Fails unless both region CAs have the same root. A node with `[cluster] authority` takes its keys from there, and another cluster's keys
-/// would make all API keys in the backup unusable.
+/// Fails unless both region CAs have the same root. A node with `[cluster] authority` takes its
+/// keys from there, and another cluster's keys would make all API keys in the backup unusable.
 pub(in crate::cli) fn check_same_root(
     cluster: &str,
     restored: &RegionAuthority,
@@ -265,7 +267,8 @@ pub(in crate::cli) fn restore(
         check_same_root(cluster, &restored, &present.authority)?;
     }
     let mut backup = backup.for_node(&label.node, &node.name);
-    // Several pods may start from one backup, and would each count its usage and deliver its messages.
+    // Several pods may start from one backup, and would each count its usage and deliver its
+    // messages.
     if args.if_empty && label.node != node.name && !std::mem::take(&mut backup.files).is_empty() {
         writeln!(
             terminal.err,
@@ -311,7 +314,8 @@ pub(in crate::cli) fn restore(
     Ok(Exit::Ok)
 }
 
-/// Marks the time since the backup as missing in usage reports, unless the `state_dir` still has its own usage files.
+/// Marks the time since the backup as missing in usage reports, unless the `state_dir` still has
+/// its own usage files.
 fn note_restore(
     backup: &mut Backup,
     label: &BackupLabel,
@@ -358,7 +362,8 @@ pub(super) fn decrypt(
     content: &[u8],
     passphrase: &Secret,
 ) -> Result<(BackupLabel, Backup), BackupError> {
-    // Version 0.1.0 and older included the byte order mark of the passphrase file in the passphrase.
+    // Version 0.1.0 and older included the byte order mark of the passphrase file in the
+    // passphrase.
     let marked = || {
         Backup::decrypt(
             content,
@@ -368,7 +373,8 @@ pub(super) fn decrypt(
     Backup::decrypt(content, passphrase).or_else(|error| marked().or(Err(error)))
 }
 
-/// Whether a node has state. A damaged file counts, because the node starts all the same, and nothing may overwrite it.
+/// Whether a node has state. A damaged file counts, because the node starts all the same, and
+/// nothing may overwrite it.
 fn has_state(here: &ConfiguredNode, context: &CliContext) -> Result<bool, CliError> {
     match Backup::read_from(context.world.disk(), &here.directory) {
         Err(error @ StoreError::NotReadable { .. }) => Err(memory_error(error.to_string())),

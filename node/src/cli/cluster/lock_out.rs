@@ -1,4 +1,5 @@
-//! `shoal cluster lock-out`: has a member lock a node out. New CAs are made here, so that no node sees the root key.
+//! `shoal cluster lock-out`: has a member lock a node out. New CAs are made here, so that no node
+//! sees the root key.
 
 use super::{
     authority_error,
@@ -24,7 +25,8 @@ pub(in crate::cli) struct Args {
     /// Do it. Without this, the command only says what would happen, and exits with 1.
     #[arg(long)]
     yes: bool,
-    /// The file with the root CA's key, or - for standard input. It is needed if the node has the CA of a region.
+    /// The file with the root CA's key, or - for standard input. It is needed if the node has the
+    /// CA of a region.
     #[arg(long, value_name = "FILE")]
     root_key: Option<PathBuf>,
     /// Also replace the CA of this region, which the node may have got unnoticed. Can be repeated.

@@ -27,10 +27,12 @@ pub(in crate::cli) struct Args {
     /// Go on without members that are down. They follow when they are back.
     #[arg(long)]
     accept_missing: bool,
-    /// Revoke the credentials that still need an old pepper. NUMBER is how many the command has listed.
+    /// Revoke the credentials that still need an old pepper. NUMBER is how many the command has
+    /// listed.
     #[arg(long, value_name = "NUMBER")]
     drop_credentials: Option<u64>,
-    /// With the pepper, also replace the keys that sign the tokens of /auth, which ends these tokens.
+    /// With the pepper, also replace the keys that sign the tokens of /auth, which ends these
+    /// tokens.
     #[arg(long)]
     end_tokens: bool,
     #[command(flatten)]

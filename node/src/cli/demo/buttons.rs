@@ -8,8 +8,8 @@ use tokio::sync::{Mutex, mpsc};
 
 const COMMANDS: [&str; 5] = ["partition", "flood", "spike", "calm", "heal"];
 
-/// The most commands from the demo's console buttons that are queued while another one is running. Further ones are dropped, since they
-/// would only repeat the queued ones.
+/// The most commands from the demo's console buttons that are queued while another one is running.
+/// Further ones are dropped, since they would only repeat the queued ones.
 const WAITING_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -17,12 +17,13 @@ pub(super) struct DemoButtons {
     network: Arc<DemoNetwork>,
     send: mpsc::Sender<&'static str>,
     receive: Mutex<mpsc::Receiver<&'static str>>,
-    /// A marker whose reference count tells whether the demo is sending a flood of requests to a rate-limited route: each running flood
-    /// holds a clone.
+    /// A marker whose reference count tells whether the demo is sending a flood of requests to a
+    /// rate-limited route: each running flood holds a clone.
     floods: Arc<()>,
     /// The response counts of the demo's floods of requests, by region.
     flooded: [Arc<StatusCounts>; REGIONS.len()],
-    /// A marker whose reference count tells whether the demo is sending a traffic spike: each running spike holds a clone.
+    /// A marker whose reference count tells whether the demo is sending a traffic spike: each
+    /// running spike holds a clone.
     spikes: Arc<()>,
     /// The response counts of the demo's traffic spikes, by route.
     spiked: [Arc<StatusCounts>; SPIKE_ROUTES.len()],
@@ -42,14 +43,15 @@ impl DemoButtons {
         }
     }
 
-    /// Waits until one of the demo's buttons in the web console is pressed, and returns the button's command.
+    /// Waits until one of the demo's buttons in the web console is pressed, and returns the
+    /// button's command.
     pub(super) async fn pressed(&self) -> &'static str {
         let command = self.receive.lock().await.recv().await;
         command.expect("the sender is here")
     }
 
-    /// Returns the response counters for a flood of requests to this region. The flood is shown as running until the second value is
-    /// dropped.
+    /// Returns the response counters for a flood of requests to this region. The flood is shown as
+    /// running until the second value is dropped.
     pub(super) fn begin_flood(&self, region: &str) -> (Arc<StatusCounts>, Arc<()>) {
         let place = REGIONS
             .iter()
@@ -58,8 +60,8 @@ impl DemoButtons {
         (self.flooded[place].clone(), self.floods.clone())
     }
 
-    /// Returns the response counters for the demo's traffic spike, one for each route. The web console shows the spike as running until the
-    /// second value is dropped.
+    /// Returns the response counters for the demo's traffic spike, one for each route. The web
+    /// console shows the spike as running until the second value is dropped.
     pub(super) fn begin_spike(&self) -> ([Arc<StatusCounts>; SPIKE_ROUTES.len()], Arc<()>) {
         (self.spiked.clone(), self.spikes.clone())
     }

@@ -1,8 +1,8 @@
-//! Commands for a running demo, such as partitioning its regions. The demo reads a one-line command on a loopback port, and replies with
-//! a JSON object.
+//! Commands for a running demo, such as partitioning its regions. The demo reads a one-line command
+//! on a loopback port, and replies with a JSON object.
 //!
-//! There is no token: any process on this machine may send commands. Web pages cannot, because the first line of an HTTP request is not a
-//! valid command.
+//! There is no token: any process on this machine may send commands. Web pages cannot, because the
+//! first line of an HTTP request is not a valid command.
 
 use super::{
     nodes::{DemoCluster, DemoNode, REGIONS},
@@ -127,7 +127,8 @@ pub(super) async fn send_command(
     Ok(if done { Exit::Ok } else { Exit::Failed })
 }
 
-/// Opens the demo's listener for commands at `CONTROL`, or on any free loopback port if that address is taken.
+/// Opens the demo's listener for commands at `CONTROL`, or on any free loopback port if that
+/// address is taken.
 pub(super) async fn listen(world: &dyn World) -> io::Result<Box<dyn Listener>> {
     match world.listen(CONTROL).await {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -137,7 +138,8 @@ pub(super) async fn listen(world: &dyn World) -> io::Result<Box<dyn Listener>> {
     }
 }
 
-/// Runs the demo's commands, from its control port and from the web console's buttons, one after the other. It never returns.
+/// Runs the demo's commands, from its control port and from the web console's buttons, one after
+/// the other. It never returns.
 pub(super) async fn run_commands(
     world: &Arc<dyn World>,
     listener: &mut Box<dyn Listener>,
@@ -157,7 +159,8 @@ pub(super) async fn run_commands(
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
-        // A caller that sends nothing must not block the others for long. One that has closed its connection gets no reply.
+        // A caller that sends nothing must not block the others for long. One that has closed its
+        // connection gets no reply.
         let _ = timeout(TIMEOUT, answer(world, stream, nodes, &mut load)).await;
     }
 }

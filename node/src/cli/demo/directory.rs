@@ -1,4 +1,5 @@
-//! The demo's temporary directory. It holds the nodes' state, and configuration documents that the user can edit and apply.
+//! The demo's temporary directory. It holds the nodes' state, and configuration documents that the
+//! user can edit and apply.
 
 use crate::cli::{CliContext, CliError, Exit, error};
 use cluster::World;
@@ -9,10 +10,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How many times removing the directory is tried: a node that has not quite ended may still add a file.
+/// How many times removing the directory is tried: a node that has not quite ended may still add a
+/// file.
 const REMOVE_ATTEMPTS: usize = 3;
 
-/// The demo's temporary directory, which only its user can read. It is removed when this is dropped.
+/// The demo's temporary directory, which only its user can read. It is removed when this is
+/// dropped.
 pub(super) struct DemoDirectory(PathBuf);
 
 impl DemoDirectory {

@@ -1,4 +1,5 @@
-//! The simulated network between the two regions of the demo: it delays all data, and delivers nothing while the regions are partitioned.
+//! The simulated network between the two regions of the demo: it delays all data, and delivers
+//! nothing while the regions are partitioned.
 
 use cluster::{
     BoxFuture, BoxStream, Disk, Listener, WorkQueue, World,
@@ -20,11 +21,12 @@ use tokio::{
 /// The delay from one region to the other.
 pub(super) const LATENCY: Duration = Duration::from_millis(40);
 
-/// How long a connection attempt between the demo's regions takes to fail while they are partitioned.
+/// How long a connection attempt between the demo's regions takes to fail while they are
+/// partitioned.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most bytes in one chunk of data on the demo's simulated network. `CHUNKS_MAX` chunks may be in transit in one direction, which is
-/// much more than a link between nodes needs.
+/// The most bytes in one chunk of data on the demo's simulated network. `CHUNKS_MAX` chunks may be
+/// in transit in one direction, which is much more than a link between nodes needs.
 const CHUNK_MAX: usize = 16 << 10;
 const CHUNKS_MAX: usize = 256;
 
@@ -64,7 +66,8 @@ impl DemoNetwork {
     }
 }
 
-/// The real clock and I/O (`World`) for the demo nodes of one region, but with the simulated network between regions.
+/// The real clock and I/O (`World`) for the demo nodes of one region, but with the simulated
+/// network between regions.
 pub(super) struct RegionWorld {
     pub(super) world: Arc<dyn World>,
     pub(super) region: &'static str,
@@ -145,7 +148,8 @@ impl World for RegionWorld {
     }
 }
 
-/// Copies one direction of a connection between the demo's regions, delayed by `LATENCY`, until either end closes.
+/// Copies one direction of a connection between the demo's regions, delayed by `LATENCY`, until
+/// either end closes.
 async fn copy_delayed(
     world: Arc<dyn World>,
     mut from: impl AsyncRead + Unpin + Send + 'static,

@@ -1,4 +1,5 @@
-//! The three nodes of the demo, which form one cluster in two regions. Each has its own threads, so that it can be ended like a killed process.
+//! The three nodes of the demo, which form one cluster in two regions. Each has its own threads, so
+//! that it can be ended like a killed process.
 
 use super::{
     LAST_REQUESTS,
@@ -58,7 +59,8 @@ pub(super) struct DemoNode {
     node: Option<(RunningNode, NodeRuntime)>,
 }
 
-/// The threads of a node. Dropping a runtime blocks, which is not allowed on an async thread; this one is shut down in the background instead.
+/// The threads of a node. Dropping a runtime blocks, which is not allowed on an async thread; this
+/// one is shut down in the background instead.
 struct NodeRuntime(Option<Runtime>);
 
 impl NodeRuntime {
@@ -108,7 +110,8 @@ pub(super) struct DemoCluster {
 }
 
 impl DemoCluster {
-    /// Starts the first node, which has no documents yet. Nodes get their preferred ports if those are free.
+    /// Starts the first node, which has no documents yet. Nodes get their preferred ports if those
+    /// are free.
     pub(super) async fn start_first(
         world: &Arc<dyn World>,
         directory: &Path,
@@ -130,8 +133,8 @@ impl DemoCluster {
         Ok(nodes)
     }
 
-    /// Starts the demo's remaining nodes. They get a copy of the first node's configuration documents, because nodes take seconds to find
-    /// each other.
+    /// Starts the demo's remaining nodes. They get a copy of the first node's configuration
+    /// documents, because nodes take seconds to find each other.
     pub(super) async fn start_others(&mut self) -> Result<(), StartError> {
         let (disk, directory) = (self.world.disk(), self.directory.clone());
         // Without the copy they get the documents from the first node.
@@ -159,7 +162,8 @@ impl DemoCluster {
         Ok(())
     }
 
-    /// Waits until all demo nodes have the records and the configuration revision of the first one. A node that takes too long follows later.
+    /// Waits until all demo nodes have the records and the configuration revision of the first one.
+    /// A node that takes too long follows later.
     pub(super) async fn until_alike(&self) {
         let running = || {
             self.nodes
@@ -209,7 +213,8 @@ impl DemoCluster {
                     };
                     taken.set_port(0);
                 }
-                // While the node was away, the system may have given its port to a connection of another program.
+                // While the node was away, the system may have given its port to a connection of
+                // another program.
                 Err(StartError::Cluster(error))
                     if seat.peers.port() != 0
                         && matches!(error.downcast_ref(), Some(ClusterStartError::Bind { .. })) =>
@@ -277,7 +282,8 @@ impl DemoCluster {
         else {
             return false;
         };
-        // Otherwise the node would blame its documents after the third kill, and start with earlier ones.
+        // Otherwise the node would blame its documents after the third kill, and start with earlier
+        // ones.
         running.node.documents.stop().await;
         drop(running);
         // Its ports are free only when its tasks have been dropped, and the next start needs them.
@@ -305,7 +311,8 @@ impl DemoCluster {
                     peers,
                     node: None,
                 };
-                // A killed node's lock lasts as long as this process. If it stays, the start says so.
+                // A killed node's lock lasts as long as this process. If it stays, the start says
+                // so.
                 let (disk, lock) = (self.world.disk(), self.directory.join(name).join(LOCK_FILE));
                 let _ = offload(&*self.world, move || disk.remove(&lock)).await;
                 self.start_node(&mut seat).await?;

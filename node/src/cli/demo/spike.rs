@@ -1,5 +1,5 @@
-//! Generates the demo's traffic spike: three times as many requests as the service `shop` can handle, a tenth of them to its critical
-//! route.
+//! Generates the demo's traffic spike: three times as many requests as the service `shop` can
+//! handle, a tenth of them to its critical route.
 
 use super::traffic::{StatusCounts, connect, exchange};
 use bytes::Bytes;
@@ -10,18 +10,21 @@ use hyper::client::conn::http1::SendRequest;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
-/// The requests per second of the traffic spike with which the demo overloads its `shop` service. `SPIKE_FOR` is how long the spike lasts.
+/// The requests per second of the traffic spike with which the demo overloads its `shop` service.
+/// `SPIKE_FOR` is how long the spike lasts.
 pub(super) const SPIKE: u32 = 300;
 pub(super) const SPIKE_FOR: Duration = Duration::from_secs(60);
 
 /// The routes that the demo's traffic spike calls: a critical one and a less important one.
 pub(super) const SPIKE_ROUTES: [&str; 2] = ["checkout", "browse"];
 
-/// The most requests that the demo's load generator has in flight during a traffic spike. Further ones are not sent.
+/// The most requests that the demo's load generator has in flight during a traffic spike. Further
+/// ones are not sent.
 const IN_FLIGHT_MAX: usize = 500;
 
-/// Sends the demo's traffic spike to the gateways in turn, until the future is dropped. No request waits for an earlier one, because
-/// callers that slow down with a service do not overload it. `responses` has the status counters for each of [`SPIKE_ROUTES`].
+/// Sends the demo's traffic spike to the gateways in turn, until the future is dropped. No request
+/// waits for an earlier one, because callers that slow down with a service do not overload it.
+/// `responses` has the status counters for each of [`SPIKE_ROUTES`].
 pub(super) async fn send_spike(
     world: Arc<dyn World>,
     gateways: Vec<SocketAddr>,
@@ -51,7 +54,8 @@ pub(super) async fn send_spike(
     }
 }
 
-/// Sends one request of the demo's traffic spike and counts its response. Returns the connection if it can take another request.
+/// Sends one request of the demo's traffic spike and counts its response. Returns the connection if
+/// it can take another request.
 async fn send_one(
     world: Arc<dyn World>,
     gateway: SocketAddr,

@@ -34,7 +34,8 @@ impl StatusCounts {
     }
 }
 
-/// Sends about `rate` requests per second to `gateway`, for as long as it is polled. A slower gateway gets fewer.
+/// Sends about `rate` requests per second to `gateway`, for as long as it is polled. A slower
+/// gateway gets fewer.
 /// `make` builds a request from a random number.
 pub(super) async fn send_requests(
     world: Arc<dyn World>,
@@ -88,7 +89,8 @@ pub(super) async fn exchange(
     Some(head.status.as_u16())
 }
 
-/// Sends wrong API keys to the demo's nodes in turn, from one made-up address, and returns each node's statuses as text.
+/// Sends wrong API keys to the demo's nodes in turn, from one made-up address, and returns each
+/// node's statuses as text.
 pub(super) async fn guess_keys(world: &dyn World, nodes: &[DemoNode]) -> String {
     const GUESSER: &str = "203.0.113.7";
     let mut lines: Vec<String> = nodes
@@ -125,7 +127,8 @@ pub(super) fn search_request(_: u64, host: &HeaderValue) -> Request<Empty<Bytes>
         .expect("every path of the demo is one")
 }
 
-/// Builds a random request of the demo's background traffic: mostly for the catalog, some for orders, and a few that match no route.
+/// Builds a random request of the demo's background traffic: mostly for the catalog, some for
+/// orders, and a few that match no route.
 pub(super) fn mixed_request(chance: u64, host: &HeaderValue) -> Request<Empty<Bytes>> {
     let draw = chance % 20;
     let number = chance >> 32 & 7;

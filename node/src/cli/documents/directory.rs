@@ -1,4 +1,5 @@
-//! `shoal apply DIR` and `shoal diff DIR`: treat all configuration documents listed in a directory as one change.
+//! `shoal apply DIR` and `shoal diff DIR`: treat all configuration documents listed in a directory
+//! as one change.
 
 use super::{ApplyArgs, DOCUMENTS, DiffArgs, DraftArgs, Target, text};
 use crate::cli::{
@@ -22,7 +23,8 @@ pub(super) const INDEX: &str = "documents.toml";
 
 pub(super) const PATH: &str = "/v1/changes";
 
-/// The value of `--expect` for a directory: each document must be at the revision that was exported.
+/// The value of `--expect` for a directory: each document must be at the revision that was
+/// exported.
 const AS_EXPORTED: &str = "exported";
 
 #[derive(Serialize, Deserialize)]
@@ -64,7 +66,8 @@ pub(super) fn apply(
     args.make(Target::Directory(directory), &expected, context, terminal)
 }
 
-/// Prints how the documents of a directory differ from those served. Returns whether there is no difference.
+/// Prints how the documents of a directory differ from those served. Returns whether there is no
+/// difference.
 pub(super) fn diff(
     args: &DiffArgs,
     context: &CliContext,
@@ -85,8 +88,8 @@ pub(super) fn diff(
     Ok(draft.same)
 }
 
-/// Reads the configuration documents of a directory with the revisions that they were exported at, and names those of the cluster that the
-/// directory lacks.
+/// Reads the configuration documents of a directory with the revisions that they were exported at,
+/// and names those of the cluster that the directory lacks.
 fn read(
     args: &DraftArgs,
     admin: &AdminClient,
@@ -195,8 +198,8 @@ fn read(
     Ok(directory)
 }
 
-/// Returns the request that applies a directory of configuration documents. After a dry run, it requires each document to still be at the
-/// revision that the dry run has found.
+/// Returns the request that applies a directory of configuration documents. After a dry run, it
+/// requires each document to still be at the revision that the dry run has found.
 pub(super) fn expecting(directory: &Directory, dry_run: Option<&ChangeReport>) -> Directory {
     let found = dry_run
         .into_iter()
@@ -229,8 +232,8 @@ pub(super) fn of_earlier_release(failure: SendFailure) -> CliError {
     }
 }
 
-/// Splits a change's report into one for each document, for `-o json`. Those that are part of the change also have its trial, impact and
-/// members.
+/// Splits a change's report into one for each document, for `-o json`. Those that are part of the
+/// change also have its trial, impact and members.
 pub(super) fn by_document(whole: &ChangeReport) -> impl Iterator<Item = ChangeReport> {
     let shared = ChangeReport {
         documents: None,

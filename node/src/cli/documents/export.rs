@@ -1,5 +1,5 @@
-//! `shoal config export`: updates a directory so that it has exactly the configuration documents that are being served. It deletes only
-//! files that an earlier export has written.
+//! `shoal config export`: updates a directory so that it has exactly the configuration documents
+//! that are being served. It deletes only files that an earlier export has written.
 
 use super::{
     DOCUMENTS, ReadArgs,
@@ -25,15 +25,18 @@ const INDEX_HEAD: &str = "# The documents that `shoal apply` takes from this dir
 /// The file that lists each file written by the last export, in the format of `sha256sum`.
 const WRITTEN: &str = ".shoal-export";
 
-/// The most attempts of `shoal config export` to read all configuration documents. It starts again if they change while it reads them.
+/// The most attempts of `shoal config export` to read all configuration documents. It starts again
+/// if they change while it reads them.
 const READS_MAX: usize = 5;
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct ExportArgs {
-    /// The directory to write. It gets a subdirectory for each document, and documents.toml with their names and revisions.
+    /// The directory to write. It gets a subdirectory for each document, and documents.toml with
+    /// their names and revisions.
     #[arg(value_name = "FOLDER")]
     directory: PathBuf,
-    /// Also replace files that were edited since the last export, and drop entries of documents.toml that were never applied.
+    /// Also replace files that were edited since the last export, and drop entries of
+    /// documents.toml that were never applied.
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]
@@ -153,7 +156,8 @@ pub(in crate::cli) fn export(
     args.node.show(&json!(index), summary, terminal)
 }
 
-/// Fetches all served documents. They are read one by one, so this repeats until their list is unchanged afterwards.
+/// Fetches all served documents. They are read one by one, so this repeats until their list is
+/// unchanged afterwards.
 fn read_served(admin: &AdminClient, context: &CliContext) -> Result<Served, CliError> {
     let list = || {
         let listed = admin
@@ -208,7 +212,8 @@ impl Served {
         admin: &AdminClient,
     ) -> Result<Self, CliError> {
         ::config::check_document_name(name).map_err(|why| admin.version_mismatch(&why))?;
-        // No name has a `+`. With it, a folder is never within another one, nor is it the index or `..`.
+        // No name has a `+`. With it, a folder is never within another one, nor is it the index or
+        // `..`.
         let own = PathBuf::from(
             if name == INDEX || name.starts_with('.') {
                 format!("+{name}")
@@ -266,8 +271,9 @@ fn written_earlier(directory: &Path, context: &CliContext) -> BTreeSet<PathBuf> 
         .collect()
 }
 
-/// Returns the local edits that `shoal config export` would overwrite: files and index entries that neither the cluster nor the last export
-/// has. They cannot be detected in a directory that an earlier release has exported.
+/// Returns the local edits that `shoal config export` would overwrite: files and index entries that
+/// neither the cluster nor the last export has. They cannot be detected in a directory that an
+/// earlier release has exported.
 fn unapplied_edits(
     directory: &Path,
     Served { index, files }: &Served,
@@ -309,8 +315,8 @@ fn unapplied_edits(
         .collect()
 }
 
-/// A view of the directory as it will be after `shoal config export`. It records reads of files that are not part of the export, because an
-/// exported document must not include those.
+/// A view of the directory as it will be after `shoal config export`. It records reads of files
+/// that are not part of the export, because an exported document must not include those.
 struct DirectoryAfter<'a> {
     directory: &'a Path,
     files: &'a BTreeMap<PathBuf, Arc<[u8]>>,

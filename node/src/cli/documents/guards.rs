@@ -9,13 +9,15 @@ pub(super) struct Guards<'a> {
     /// The revision that each configuration document must be at for the change to proceed.
     pub(super) expected: Option<&'a BTreeMap<Arc<str>, String>>,
     pub(super) stops_if_harmful: bool,
-    /// The cluster members that need not report what the change would do with their recent requests.
+    /// The cluster members that need not report what the change would do with their recent
+    /// requests.
     pub(super) skipped: &'a [String],
 }
 
 impl Guards<'_> {
-    /// Checks the dry run of a configuration change. Fails if a document is not at the expected revision or, with `stops_if_harmful`, if
-    /// the predicted effect is harmful. A change that is served already passes, so that a deployment pipeline can run again.
+    /// Checks the dry run of a configuration change. Fails if a document is not at the expected
+    /// revision or, with `stops_if_harmful`, if the predicted effect is harmful. A change that is
+    /// served already passes, so that a deployment pipeline can run again.
     pub(super) fn check(self, draft: &ChangeReport) -> Result<(), CliError> {
         if draft.same {
             return Ok(());

@@ -10,7 +10,8 @@ use api::documents::{
 };
 use std::{fmt::Write, sync::Arc};
 
-/// The most names in one comma-separated list of the output about configuration documents. Further ones are only counted.
+/// The most names in one comma-separated list of the output about configuration documents. Further
+/// ones are only counted.
 const NAMED_MAX: usize = 8;
 
 fn or_dash(value: Option<impl ToString>) -> String {
@@ -36,7 +37,8 @@ fn names(all: &[impl AsRef<str>]) -> String {
     }
 }
 
-/// Replaces control characters, because documents are written by others and must not control the terminal.
+/// Replaces control characters, because documents are written by others and must not control the
+/// terminal.
 fn printable(text: &str) -> String {
     text.replace("\r\n", "\n")
         .chars()
@@ -127,7 +129,8 @@ pub(super) fn objects(draft: &ObjectsDiff) -> String {
     printable(&out)
 }
 
-/// Returns the summary of a configuration change for display. `nothing` becomes a sentence that says that only the files differ.
+/// Returns the summary of a configuration change for display. `nothing` becomes a sentence that
+/// says that only the files differ.
 fn difference(summary: &str) -> &str {
     if summary == "nothing" {
         "its files differ, and no key of a route, service or limit does"
@@ -401,8 +404,8 @@ pub(in crate::cli) fn member_notes(page: &ConfigConflicts) -> String {
     member_lines(&page.members, &page.older)
 }
 
-/// Formats a line for each member that does not simply serve the cluster's configuration documents. Those in `older` run a release without
-/// support for documents.
+/// Formats a line for each member that does not simply serve the cluster's configuration documents.
+/// Those in `older` run a release without support for documents.
 fn member_lines(members: &[MemberDocuments], older: &[Arc<str>]) -> String {
     let mut out = String::new();
     let has_followers = members.iter().any(|member| member.source == "cluster");

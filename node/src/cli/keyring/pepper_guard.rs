@@ -14,7 +14,8 @@ use data_plane::records::pepper_moves::describe_dependents;
 
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct PepperGuard {
-    /// Remove a pepper although credentials need it, which ends them. NUMBER is how many the command has listed.
+    /// Remove a pepper although credentials need it, which ends them. NUMBER is how many the
+    /// command has listed.
     #[arg(long, value_name = "NUMBER")]
     drop_credentials: Option<usize>,
 }

@@ -1,5 +1,5 @@
-//! The output of commands that change a replicated record, such as an API key: the result, the members that have the change, and the exit
-//! code if some do not.
+//! The output of commands that change a replicated record, such as an API key: the result, the
+//! members that have the change, and the exit code if some do not.
 
 use super::text::{minute, or_dash};
 use crate::cli::{CliError, Exit, OutputFormat, Terminal, admin_client::Received, count};
@@ -15,8 +15,8 @@ pub(in crate::cli) struct MissingMembersArgs {
 }
 
 impl MissingMembersArgs {
-    /// Prints which members have not confirmed a change of replicated records, and what to do about it. Returns `Exit::TimedOut` if there
-    /// are any, unless the operator accepts missing members.
+    /// Prints which members have not confirmed a change of replicated records, and what to do about
+    /// it. Returns `Exit::TimedOut` if there are any, unless the operator accepts missing members.
     pub(in crate::cli) fn exit_status(
         &self,
         held_by: Option<&RecordHolders>,
@@ -55,8 +55,8 @@ impl MissingMembersArgs {
     }
 }
 
-/// Prints the result of a change of replicated records: the node's reply for JSON output, or else the text `done` followed by how many
-/// nodes have the change.
+/// Prints the result of a change of replicated records: the node's reply for JSON output, or else
+/// the text `done` followed by how many nodes have the change.
 pub(in crate::cli) fn print_change<T>(
     done: &str,
     reply: &Received<T>,
@@ -74,7 +74,8 @@ pub(in crate::cli) fn print_change<T>(
     }
 }
 
-/// Prints a new API key. As text, only the key goes to standard output, and everything else to standard error.
+/// Prints a new API key. As text, only the key goes to standard output, and everything else to
+/// standard error.
 pub(in crate::cli) fn print_secret(
     made: &Received<CreatedApiKey>,
     output: OutputFormat,
@@ -125,7 +126,8 @@ pub(super) fn warn(notes: &RecordChangeNotes, terminal: &mut Terminal<'_>) -> io
     })
 }
 
-/// Formats how far a change has spread, as in `on 6 of 6 nodes in 0.31 s`, with the members that do not have it yet.
+/// Formats how far a change has spread, as in `on 6 of 6 nodes in 0.31 s`, with the members that do
+/// not have it yet.
 pub(in crate::cli) fn replication_text(held_by: Option<&RecordHolders>) -> String {
     let RecordHolders {
         nodes,

@@ -1,7 +1,7 @@
 //! `shoal keys import`: imports API keys that another gateway has issued.
 //!
-//! The command first validates the whole file, then asks the node what each key would change, and only then writes anything. The node
-//! receives only the hashes of the keys.
+//! The command first validates the whole file, then asks the node what each key would change, and
+//! only then writes anything. The node receives only the hashes of the keys.
 
 mod client_names;
 mod key_file;
@@ -71,7 +71,8 @@ pub(in crate::cli) struct Args {
     /// A name for where the keys come from. An import changes only keys of the same source.
     #[arg(long, value_name = "NAME")]
     source: String,
-    /// Disable keys of this source that the file does not have. They are enabled again when they come back.
+    /// Disable keys of this source that the file does not have. They are enabled again when they
+    /// come back.
     #[arg(long)]
     prune: bool,
     /// Show what would change, and change nothing.
@@ -105,7 +106,8 @@ struct ImportPreview {
 #[derive(Serialize)]
 struct ImportSummary {
     keys: usize,
-    /// The number of valid API keys that were imported from the same source earlier, and that the file does not have.
+    /// The number of valid API keys that were imported from the same source earlier, and that the
+    /// file does not have.
     missing: usize,
     dry_run: bool,
     held_by: Option<RecordHolders>,
@@ -340,7 +342,8 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
     Ok(preview)
 }
 
-/// Sends the changed and the missing API keys to the node in batches. Returns its last reply, or `None` if there was nothing to send.
+/// Sends the changed and the missing API keys to the node in batches. Returns its last reply, or
+/// `None` if there was nothing to send.
 fn write(
     args: &Args,
     keys: &[KeyToImport],
@@ -447,7 +450,8 @@ impl ImportPreview {
         self.add(outcome, format!("{} of {}", row.place, row.client));
     }
 
-    /// Formats one line for each import outcome with its number of API keys, and optionally examples of those that are not unchanged.
+    /// Formats one line for each import outcome with its number of API keys, and optionally
+    /// examples of those that are not unchanged.
     fn text(&self, with_examples: bool) -> String {
         let line = |(outcome, words): &(KeyOutcome, &str)| {
             let (count, examples) = self.outcomes.get(outcome)?;

@@ -1,4 +1,5 @@
-//! `shoal clients secret`: manages the secret or the public keys with which a client gets tokens from `/auth`.
+//! `shoal clients secret`: manages the secret or the public keys with which a client gets tokens
+//! from `/auth`.
 
 use super::{
     changes::{print_change, print_secret},
@@ -16,7 +17,8 @@ use std::path::{Path, PathBuf};
 #[derive(clap::Args, Debug)]
 pub(in crate::cli) struct Args {
     name: String,
-    /// A scope that the client's tokens may have; those of the earlier secret if not set. May be repeated.
+    /// A scope that the client's tokens may have; those of the earlier secret if not set. May be
+    /// repeated.
     #[arg(long = "scope", value_name = "SCOPE")]
     scopes: Vec<String>,
     /// How long the secret is valid, such as 90d; forever if not set.
@@ -25,7 +27,8 @@ pub(in crate::cli) struct Args {
     /// How long an earlier secret stays valid; 24h if not set.
     #[arg(long, value_name = "DURATION")]
     overlap: Option<String>,
-    /// Instead of creating a secret, store the client's public key, certificate or key set. The client then signs its token requests.
+    /// Instead of creating a secret, store the client's public key, certificate or key set. The
+    /// client then signs its token requests.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["expires", "overlap"])]
     public_key: Option<PathBuf>,
     /// Remove the client's public keys.

@@ -110,7 +110,8 @@ pub(super) fn conflicts_text(conflicts: &[RecordConflict]) -> String {
     )
 }
 
-/// Formats the overwritten and the present value of a write conflict on an API key or client, as in `plan "silver" to "gold"`.
+/// Formats the overwritten and the present value of a write conflict on an API key or client, as in
+/// `plan "silver" to "gold"`.
 fn difference(RecordConflict { lost, won, .. }: &RecordConflict) -> String {
     let differ: BTreeSet<&String> = [lost, won]
         .into_iter()

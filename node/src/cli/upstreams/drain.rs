@@ -1,4 +1,5 @@
-//! `shoal upstreams drain` and `undrain`: take an endpoint out of load balancing or put it back, and report on which nodes that applies.
+//! `shoal upstreams drain` and `undrain`: take an endpoint out of load balancing or put it back,
+//! and report on which nodes that applies.
 
 use crate::cli::cluster_pages::report_silent;
 use crate::cli::{
@@ -38,7 +39,8 @@ pub(super) struct Args {
 pub(super) struct EndpointArgs {
     /// The service of the endpoint.
     service: String,
-    /// The endpoint, as in `shoal upstreams`: `address:port`, or `NAME@address:port` if it was found by a name.
+    /// The endpoint, as in `shoal upstreams`: `address:port`, or `NAME@address:port` if it was
+    /// found by a name.
     endpoint: String,
     /// Apply this on all members of the cluster, not only on the node that receives the command.
     #[arg(long)]
@@ -108,7 +110,8 @@ pub(super) fn undrain(
 }
 
 impl EndpointArgs {
-    /// Returns the `all_nodes` field of a request: absent unless it is set, because a node of an earlier release refuses the field.
+    /// Returns the `all_nodes` field of a request: absent unless it is set, because a node of an
+    /// earlier release refuses the field.
     fn all_nodes_field(&self) -> Option<bool> {
         self.all_nodes.then_some(true)
     }
@@ -184,7 +187,8 @@ impl EndpointArgs {
 #[derive(Default)]
 struct EndpointUse {
     active_requests: u64,
-    /// Why the drain is not complete: one phrase for each node that uses the endpoint, or may do so.
+    /// Why the drain is not complete: one phrase for each node that uses the endpoint, or may do
+    /// so.
     obstacles: Vec<String>,
 }
 
@@ -217,8 +221,9 @@ impl EndpointUse {
     }
 }
 
-/// Polls until no node uses the draining endpoint, and returns its last known use, whose `obstacles` are empty unless the wait timed out.
-/// Polling does not repeat the drain command, so that the audit log has only one entry for it.
+/// Polls until no node uses the draining endpoint, and returns its last known use, whose
+/// `obstacles` are empty unless the wait timed out. Polling does not repeat the drain command, so
+/// that the audit log has only one entry for it.
 fn wait_until_unused(
     args: &Args,
     report: &DrainReport,
@@ -244,7 +249,8 @@ fn wait_until_unused(
     Ok(usage)
 }
 
-/// Formats the result of a drain or undrain. Says "nothing is in flight" only if that is known of the whole cluster, and will stay so.
+/// Formats the result of a drain or undrain. Says "nothing is in flight" only if that is known of
+/// the whole cluster, and will stay so.
 fn result_line(report: &DrainReport) -> String {
     let DrainReport {
         service, endpoint, ..
@@ -283,7 +289,8 @@ fn result_line(report: &DrainReport) -> String {
     format!("{endpoint} of {service} drains{already}{place}: {left}")
 }
 
-/// Names the members at which a drain or undrain of one node has no effect. Empty if there are none.
+/// Names the members at which a drain or undrain of one node has no effect. Empty if there are
+/// none.
 fn others_line(report: &DrainReport) -> String {
     let differing = report
         .others

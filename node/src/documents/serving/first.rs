@@ -1,5 +1,5 @@
-//! Chooses the configuration with which a node starts: the current configuration documents, or earlier ones if it has crashed with those or
-//! can serve none of them.
+//! Chooses the configuration with which a node starts: the current configuration documents, or
+//! earlier ones if it has crashed with those or can serve none of them.
 
 use super::{Hold, HoldCause, Serving, ServingState, Unprepared};
 use crate::documents::composer::{Composer, Version};
@@ -16,8 +16,9 @@ use std::{
 };
 
 impl Composer {
-    /// Chooses the configuration with which the node starts, and returns the result of `prepare` for it. The result is `None` if the node
-    /// starts with its local file alone, without the cluster's documents. Blocks.
+    /// Chooses the configuration with which the node starts, and returns the result of `prepare`
+    /// for it. The result is `None` if the node starts with its local file alone, without the
+    /// cluster's documents. Blocks.
     pub(crate) fn first<T>(
         &self,
         own: &Arc<GatewayConfig>,
@@ -100,7 +101,8 @@ impl Composer {
         if let Some(served) = &served
             && choice == StartChoice::Fallback
         {
-            // After a rollback, the configuration before the latest change is the one that crashes. So the node returns to this one.
+            // After a rollback, the configuration before the latest change is the one that crashes.
+            // So the node returns to this one.
             self.note(|guard| guard.good = Some(served.id));
         }
         let hold = match choice {
@@ -122,7 +124,8 @@ impl Composer {
         }
     }
 
-    /// Returns the configuration version that was served just before the latest change, at the node through which that change was made.
+    /// Returns the configuration version that was served just before the latest change, at the node
+    /// through which that change was made.
     fn before_latest_change(&self, current: &Version, now: Instant) -> Option<Arc<Version>> {
         let list = self.library.list_before(current.merged.heads.latest()?)?;
         (!list.is_empty()).then(|| self.earlier(list, now))

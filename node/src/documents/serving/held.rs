@@ -1,5 +1,6 @@
-//! Handles configuration documents that the node cannot serve as stored: finds those whose parts cannot be prepared, denies access to
-//! anything that only their current versions protect, and reports them. `config::HeldDocuments` decides what happens to each.
+//! Handles configuration documents that the node cannot serve as stored: finds those whose parts
+//! cannot be prepared, denies access to anything that only their current versions protect, and
+//! reports them. `config::HeldDocuments` decides what happens to each.
 
 use super::Hold;
 use crate::documents::{Documents, composer::Version};
@@ -8,17 +9,18 @@ use data_plane::live::start_error::StartError;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The most failures to prepare a service or provider of a configuration document that the node works around by holding that document back.
-/// Each costs one more assembly of the configuration.
+/// The most failures to prepare a service or provider of a configuration document that the node
+/// works around by holding that document back. Each costs one more assembly of the configuration.
 const UNPREPARED_MAX: usize = 64;
 
-/// The configuration documents with a service or provider that could not be prepared, each with the reason, such as a file without a key.
+/// The configuration documents with a service or provider that could not be prepared, each with the
+/// reason, such as a file without a key.
 #[derive(Clone, Default)]
 pub(crate) struct Unprepared(Vec<(Arc<str>, String)>);
 
 impl Unprepared {
-    /// Records a configuration document that could not be prepared. Returns whether another attempt to build the configuration can do
-    /// without it.
+    /// Records a configuration document that could not be prepared. Returns whether another attempt
+    /// to build the configuration can do without it.
     pub(in crate::documents) fn note(&mut self, error: &StartError, changed: &[Arc<str>]) -> bool {
         let StartError::InDocument { document, .. } = error else {
             return false;
@@ -41,7 +43,8 @@ impl Unprepared {
     }
 }
 
-/// A configuration document that a member cannot serve as it is stored, with the reason, as reported to other members.
+/// A configuration document that a member cannot serve as it is stored, with the reason, as
+/// reported to other members.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::documents) struct HeldNote {
     pub(in crate::documents) document: Arc<str>,
@@ -64,7 +67,8 @@ impl HeldNote {
     }
 }
 
-/// Describes what a member does with a document that it cannot serve, as the rest of a sentence that begins with the member's name.
+/// Describes what a member does with a document that it cannot serve, as the rest of a sentence
+/// that begins with the member's name.
 pub(crate) fn held_sentence(document: &str, is_closed: bool, why: &str) -> String {
     let what = if is_closed {
         "answers 503 for"
@@ -75,8 +79,9 @@ pub(crate) fn held_sentence(document: &str, is_closed: bool, why: &str) -> Strin
 }
 
 impl Documents {
-    /// If the node serves outdated configuration documents, refuses requests to what only their newer revisions restrict. Also logs the
-    /// documents that it cannot serve. Call it whenever the served or `wanted` version may have changed.
+    /// If the node serves outdated configuration documents, refuses requests to what only their
+    /// newer revisions restrict. Also logs the documents that it cannot serve. Call it whenever the
+    /// served or `wanted` version may have changed.
     pub(super) async fn follow_held(self: &Arc<Self>, wanted: &Arc<Version>) {
         let snapshot = self.node.snapshot.load_full();
         let hold = self.serving.state().hold.clone();

@@ -8,7 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The most bytes that are kept. Beyond that, the blob that has waited longest for its next piece is dropped.
+/// The most bytes that are kept. Beyond that, the blob that has waited longest for its next piece
+/// is dropped.
 const BYTES_MAX: usize = 256 << 20;
 const BLOBS_MAX: usize = 1_024;
 
@@ -24,7 +25,8 @@ impl PartialBlobs {
         self.0.get(&id).map_or(0, |(begun, _)| begun.len())
     }
 
-    /// Adds a piece that begins at `offset`, and returns the blob if it is complete. Two transfers of one blob may bring the same bytes.
+    /// Adds a piece that begins at `offset`, and returns the blob if it is complete. Two transfers
+    /// of one blob may bring the same bytes.
     pub(super) fn add(&mut self, piece: &Piece, offset: usize, now: Instant) -> Option<Bytes> {
         let new = piece
             .bytes

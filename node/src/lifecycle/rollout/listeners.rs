@@ -1,7 +1,8 @@
-//! Switches a node's listeners from one configuration to the next, without refusing a connection in between.
+//! Switches a node's listeners from one configuration to the next, without refusing a connection in
+//! between.
 //!
-//! A listener that keeps its address keeps its socket, even if its name changes. A removed listener finishes its requests within the
-//! configuration's `drain_bound`.
+//! A listener that keeps its address keeps its socket, even if its name changes. A removed listener
+//! finishes its requests within the configuration's `drain_bound`.
 
 use crate::node::Node;
 use arc_swap::ArcSwap;
@@ -63,8 +64,8 @@ impl HeldAddresses {
         }
     }
 
-    /// Whether the node already has a socket for this address, under any listener's name. For port 0 the name has to match too, because
-    /// each listener then gets its own port.
+    /// Whether the node already has a socket for this address, under any listener's name. For port
+    /// 0 the name has to match too, because each listener then gets its own port.
     fn contains(&self, name: &ListenerName, address: SocketAddr) -> bool {
         self.listeners.iter().any(|held| {
             held.configured == address && (held.listener == *name || address.port() != 0)
@@ -79,7 +80,8 @@ impl HeldAddresses {
     }
 }
 
-/// Binds a socket for each listener address on which the node does not listen yet. `held` has the addresses that it listens on.
+/// Binds a socket for each listener address on which the node does not listen yet. `held` has the
+/// addresses that it listens on.
 pub(super) async fn bind_new(
     world: &dyn World,
     listeners: &[Arc<ListenerSettings>],
@@ -129,8 +131,8 @@ pub(crate) async fn bind(
         })
 }
 
-/// Switches the node to exactly the listeners in `settings`: updates those that stay, drains the others, and starts accepting on the new
-/// `sockets`.
+/// Switches the node to exactly the listeners in `settings`: updates those that stay, drains the
+/// others, and starts accepting on the new `sockets`.
 pub(super) fn replace_listeners(
     node: &Arc<Node>,
     settings: &[Arc<ListenerSettings>],
@@ -152,7 +154,8 @@ pub(super) fn replace_listeners(
     }
 }
 
-/// Hands the socket of a removed listener to a listener with another name at the same address. The socket keeps accepting throughout.
+/// Hands the socket of a removed listener to a listener with another name at the same address. The
+/// socket keeps accepting throughout.
 fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_bound: Duration) {
     let mut listeners = node.listeners.lock();
     for settings in settings {
@@ -183,8 +186,9 @@ fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_
     }
 }
 
-/// Starts to drain the connections of a node that shuts down, but keeps its sockets accepting: replacement listeners serve each new
-/// connection for one response. Returns the replaced listeners, whose connections are aborted when the node ends.
+/// Starts to drain the connections of a node that shuts down, but keeps its sockets accepting:
+/// replacement listeners serve each new connection for one response. Returns the replaced
+/// listeners, whose connections are aborted when the node ends.
 pub(crate) fn serve_late_callers(node: &Node) -> Vec<Arc<LiveListener>> {
     let mut earlier = Vec::new();
     for sender in node.listeners.lock().values() {
@@ -239,7 +243,8 @@ fn live_listener(
     })
 }
 
-/// Aborts the remaining connections of a removed listener once `bound` has passed, or when the node ends if that is earlier.
+/// Aborts the remaining connections of a removed listener once `bound` has passed, or when the node
+/// ends if that is earlier.
 fn abort_after(node: &Node, live: Arc<LiveListener>, bound: Duration) {
     let status = node.status.clone();
     tokio::spawn(async move {

@@ -73,7 +73,8 @@ impl Fixture {
         }
     }
 
-    /// Applies the documents, and returns the snapshots from before and after. The new snapshot must contain nothing outdated.
+    /// Applies the documents, and returns the snapshots from before and after. The new snapshot
+    /// must contain nothing outdated.
     async fn apply(&mut self, documents: &[Document]) -> (Arc<Snapshot>, Arc<Snapshot>) {
         let before = self.running.node.snapshot.load_full();
         self.running
@@ -131,7 +132,8 @@ fn assemble(
         .unwrap_or_else(|| panic!("{:#?}", loaded.problems))
 }
 
-/// Returns the names of the services that were rebuilt between two snapshots, and of the routes whose limit was rebuilt.
+/// Returns the names of the services that were rebuilt between two snapshots, and of the routes
+/// whose limit was rebuilt.
 fn prepared((before, after): &(Arc<Snapshot>, Arc<Snapshot>)) -> Vec<&str> {
     let services = after
         .services

@@ -1,4 +1,5 @@
-//! Tests impact reports: sends requests to a node on loopback, and predicts how proposed configurations would treat them.
+//! Tests impact reports: sends requests to a node on loopback, and predicts how proposed
+//! configurations would treat them.
 
 use crate::{
     admin::impact::judge,
@@ -84,7 +85,8 @@ impl Shop {
         }
     }
 
-    /// Sends a request to the node and returns the response status. `headers` consists of whole header lines.
+    /// Sends a request to the node and returns the response status. `headers` consists of whole
+    /// header lines.
     async fn send(&self, request: &str, headers: &str, body: &str) -> u16 {
         let mut stream = self
             .running
@@ -141,7 +143,8 @@ impl Shop {
         .expect("a draft that can be prepared")
     }
 
-    /// Asserts the lines of the impact report for these edits, except its first line and its examples.
+    /// Asserts the lines of the impact report for these edits, except its first line and its
+    /// examples.
     #[track_caller]
     fn check(&self, edits: &[(&str, &str)], expected: &[&str]) -> ImpactReport {
         let report = self.judge(edits);

@@ -1,4 +1,5 @@
-//! Tests that unused things take no memory: the background tasks of a service without requests, and a replaced configuration revision.
+//! Tests that unused things take no memory: the background tasks of a service without requests, and
+//! a replaced configuration revision.
 
 use super::OfflineWorld;
 use crate::lifecycle::{running_node::RunningNode, startup::start};
@@ -34,7 +35,8 @@ async fn node(world: &Arc<OfflineWorld>, services: &[(&str, &str)]) -> RunningNo
     running
 }
 
-/// Returns the services whose actors have actually been started. Asserts that the actors of all services are listed as running anyway.
+/// Returns the services whose actors have actually been started. Asserts that the actors of all
+/// services are listed as running anyway.
 fn with_actors(running: &RunningNode) -> Vec<String> {
     let supervision = &running.node.supervision;
     let listed = supervision

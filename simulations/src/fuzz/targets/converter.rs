@@ -92,7 +92,8 @@ fn convert(input: &[u8]) -> ReadResult {
             .filter(|line| line.starts_with(start))
             .count()
     };
-    // A result that cannot be repaired has one closed route for all requests, and the converted routes as comments.
+    // A result that cannot be repaired has one closed route for all requests, and the converted
+    // routes as comments.
     let (routes, closed_routes) = if count("[listen.closed]") == 1 {
         ensure(
             count("# [[route]]").max(1) == conversion.routes,

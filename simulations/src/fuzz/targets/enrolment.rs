@@ -1,4 +1,5 @@
-//! Fuzz targets for joining a cluster (tokens, requests, certificates and keys), and for the API requests of peers.
+//! Fuzz targets for joining a cluster (tokens, requests, certificates and keys), and for the API
+//! requests of peers.
 
 use super::{
     super::{
@@ -314,8 +315,8 @@ fn read_chain(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
             BASE64.encode(certificate)
         );
     }
-    // An empty piece takes about fifty bytes as PEM, but the memory bound depends on the length of the input. The
-    // target `admission` covers texts that are longer than this.
+    // An empty piece takes about fifty bytes as PEM, but the memory bound depends on the length of
+    // the input. The target `admission` covers texts that are longer than this.
     if pem.len() > 2 * CHAIN.length_max {
         return Ok(false);
     }

@@ -1,4 +1,5 @@
-//! The fuzz target for rate limit messages from other members, which are fed to the code that synchronises a limiter shard.
+//! The fuzz target for rate limit messages from other members, which are fed to the code that
+//! synchronises a limiter shard.
 
 use super::{
     super::{
@@ -141,7 +142,8 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
                         .filter(|item| is_about(item, subject))
                         .count() as u64;
                 }
-                // Each of these items may reset a key, after which the full limit is available again.
+                // Each of these items may reset a key, after which the full limit is available
+                // again.
                 let starting = |item: &&LimitItem| {
                     matches!(
                         item.body,

@@ -1,4 +1,5 @@
-//! Gossip targets: message encoding, the validator in front of chitchat, chitchat itself, and the keys that members publish.
+//! Gossip targets: message encoding, the validator in front of chitchat, chitchat itself, and the
+//! keys that members publish.
 
 use super::{
     super::{
@@ -33,7 +34,8 @@ use std::{
     time::Duration,
 };
 
-/// Memory for unpacking a delta: 256 KiB and one block are read, copied while they grow, validated into a second copy, and packed again.
+/// Memory for unpacking a delta: 256 KiB and one block are read, copied while they grow, validated
+/// into a second copy, and packed again.
 const UNPACKED: usize = 2 << 20;
 
 const WORDS: &[&[u8]] = &[
@@ -186,7 +188,8 @@ pub(super) const GOSSIP: FuzzTarget = FuzzTarget {
     structure: InputStructure::Messages,
     dictionary: WORDS,
     length_max: 32 << 10,
-    // Memory for the content of 32 KiB of packed messages, in chitchat and in the view, and for the runtime.
+    // Memory for the content of 32 KiB of packed messages, in chitchat and in the view, and for the
+    // runtime.
     extra_memory: 32 << 20,
     open: || TargetReader {
         seeds: conversations(RingScope::Region)
@@ -262,8 +265,8 @@ fn read_gossip(input: &[u8]) -> ReadResult {
             identity.is_some_and(|identity| identity.is_alive() && *identity.info.region == *"eu"),
             "a node is alive in its own view, with its own region",
         )?;
-        // Messages from the middle of a conversation mention unknown members and generations. Only unreadable and
-        // oversized messages count as refused.
+        // Messages from the middle of a conversation mention unknown members and generations. Only
+        // unreadable and oversized messages count as refused.
         let GossipRejections {
             unreadable,
             oversized,
@@ -279,7 +282,8 @@ impl GossipTransport for DiscardTransport {
     fn send(&self, _: GossipDestination, _: RingScope, _: Bytes) {}
 }
 
-/// The fuzzed node is the first one. The second is in the same region, the others are in another one.
+/// The fuzzed node is the first one. The second is in the same region, the others are in another
+/// one.
 const NODES: [(&str, &str); 4] = [("n1", "eu"), ("n2", "eu"), ("w1", "us"), ("w2", "us")];
 
 const GENERATION: u64 = 1_767_225_600_000;
@@ -350,7 +354,8 @@ impl RecordedMessage {
     }
 }
 
-/// Four nodes with real gossip on a network without loss, which records the messages to the first node.
+/// Four nodes with real gossip on a network without loss, which records the messages to the first
+/// node.
 #[derive(Clone, Default)]
 struct RecordingNetwork(Arc<Mutex<RecordingState>>);
 
@@ -420,7 +425,8 @@ fn recorded() -> Vec<RecordedMessage> {
     std::mem::take(&mut network.recorded_message)
 }
 
-/// The recorded messages of one ring in several inputs: as they were sent, and with uncompressed deltas.
+/// The recorded messages of one ring in several inputs: as they were sent, and with uncompressed
+/// deltas.
 fn conversations(ring: RingScope) -> Vec<Vec<u8>> {
     let recorded_message: Vec<RecordedMessage> = recorded()
         .into_iter()

@@ -338,7 +338,8 @@ pub(super) const HELLO: FuzzTarget = FuzzTarget {
     },
 };
 
-/// The first byte selects what the certificate contains: the node's name from the hello or a fixed one, with or without a region.
+/// The first byte selects what the certificate contains: the node's name from the hello or a fixed
+/// one, with or without a region.
 fn read_hello(input: &[u8]) -> ReadResult {
     let Some((certificate, hello)) = input.split_first() else {
         return Ok(false);
@@ -433,7 +434,8 @@ pub(super) const BEATS: FuzzTarget = FuzzTarget {
     },
 };
 
-/// Each piece is a byte for the time since the last beat in hundredths of a second, and the body of a beat.
+/// Each piece is a byte for the time since the last beat in hundredths of a second, and the body of
+/// a beat.
 fn read_beats(input: &[u8]) -> ReadResult {
     let world = super::membership::world();
     let (began, wall) = (world.now(), world.wall_time());

@@ -1,7 +1,8 @@
-//! A mock ACME CA. It validates challenges at any running node, as if through a load balancer, and verifies no signatures.
+//! A mock ACME CA. It validates challenges at any running node, as if through a load balancer, and
+//! verifies no signatures.
 //!
-//! The nodes renew the first certificate based on its lifetime. For later certificates the CA advises an early renewal, and refuses the
-//! first such order.
+//! The nodes renew the first certificate based on its lifetime. For later certificates the CA
+//! advises an early renewal, and refuses the first such order.
 
 use crate::{
     history::RequestOutcome,
@@ -37,11 +38,13 @@ pub(super) const NAME: &str = "shop.example";
 
 pub(super) const LIFETIME: Duration = Duration::from_secs(600);
 
-/// The age at which the CA advises renewing the second certificate. It then asks the nodes to wait for `RETRY_AFTER`.
+/// The age at which the CA advises renewing the second certificate. It then asks the nodes to wait
+/// for `RETRY_AFTER`.
 pub(super) const ADVISED_AGE: Duration = Duration::from_secs(170);
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(160);
 
-/// How long a slow CA takes to issue its first certificate. This is longer than a node's attempt to get one lasts.
+/// How long a slow CA takes to issue its first certificate. This is longer than a node's attempt to
+/// get one lasts.
 pub(super) const ISSUING: Duration = Duration::from_secs(130);
 
 pub(super) struct AuthorityState {
@@ -57,7 +60,8 @@ pub(super) struct AuthorityState {
     /// When each certificate was issued, and its bytes.
     pub(super) issued: Vec<(Duration, Vec<u8>)>,
     pub(super) refused_at: Option<Duration>,
-    /// Whether the CA is slow to issue its first certificate. If so, it also answers the first request for a certificate with 404.
+    /// Whether the CA is slow to issue its first certificate. If so, it also answers the first
+    /// request for a certificate with 404.
     pub(super) is_slow: bool,
     has_missed: bool,
 }

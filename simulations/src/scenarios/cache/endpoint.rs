@@ -1,4 +1,5 @@
-//! A mock endpoint whose response bodies identify the caller and the version of the data. All endpoints of a run share the same data.
+//! A mock endpoint whose response bodies identify the caller and the version of the data. All
+//! endpoints of a run share the same data.
 
 use super::ledger::{Page, Resource, SharedLedger};
 use crate::{rng::SeededRng, shim, trace::Trace};
@@ -53,8 +54,8 @@ impl CacheEndpoint {
         }
     }
 
-    /// Answers a request. A read returns the version from when it began, and a write takes effect when it ends. That leaves the most time
-    /// for a purge to be missed.
+    /// Answers a request. A read returns the version from when it began, and a write takes effect
+    /// when it ends. That leaves the most time for a purge to be missed.
     async fn answer(self, request: Request<Incoming>) -> io::Result<Response<Full<Bytes>>> {
         let text = |name: &str| {
             request
@@ -91,7 +92,8 @@ impl CacheEndpoint {
             format_args!("sends v{version} of {label} in {takes:?}"),
         );
         sleep(takes).await;
-        // It is the same for all callers, so a validation does not mend a response that is stored for the wrong one.
+        // It is the same for all callers, so a validation does not mend a response that is stored
+        // for the wrong one.
         let etag = format!("\"{version}\"");
         let head = match resource.page {
             Page::Brief if fails => {

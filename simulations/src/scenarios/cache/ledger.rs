@@ -1,6 +1,8 @@
-//! The record of a run of the cache scenario: the resources, the operators' changes to them, and the responses that callers received.
+//! The record of a run of the cache scenario: the resources, the operators' changes to them, and
+//! the responses that callers received.
 //!
-//! Hosts take turns within a tick, so their times do not tell which of two events came first. The order in the ledger does.
+//! Hosts take turns within a tick, so their times do not tell which of two events came first. The
+//! order in the ledger does.
 
 use cluster::lock;
 use std::{
@@ -97,7 +99,8 @@ pub(super) struct Read {
 
 #[derive(Clone)]
 pub(super) struct Answer {
-    /// The label in the response body, which says for which requests it is meant: see [`Resource::label`].
+    /// The label in the response body, which says for which requests it is meant: see
+    /// [`Resource::label`].
     pub(super) label: String,
     pub(super) version: usize,
     pub(super) cache_status: String,
@@ -184,7 +187,8 @@ impl Change {
 }
 
 impl Ledger {
-    /// Applies the planned change with this number to the endpoints' data, and returns the new version.
+    /// Applies the planned change with this number to the endpoints' data, and returns the new
+    /// version.
     pub(super) fn make_change(&mut self, number: usize) -> usize {
         self.versions.push(self.changes[number].scope);
         self.versions.len()

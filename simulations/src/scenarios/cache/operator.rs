@@ -1,4 +1,5 @@
-//! An operator at each node. It makes the changes that are due, and records which nodes have confirmed their purges.
+//! An operator at each node. It makes the changes that are due, and records which nodes have
+//! confirmed their purges.
 
 use super::{
     endpoint::CHANGE,
@@ -43,7 +44,8 @@ pub(crate) struct CacheOperator {
 }
 
 impl CacheOperator {
-    /// Creates the API keys (at the first node only) and makes the planned changes, until `stop` is notified.
+    /// Creates the API keys (at the first node only) and makes the planned changes, until `stop` is
+    /// notified.
     pub(crate) async fn work(
         &self,
         admin: SocketAddr,
@@ -141,7 +143,8 @@ impl CacheOperator {
         }
     }
 
-    /// Changes the data and purges it through the admin API. Returns the new version, and the nodes that have confirmed the purge.
+    /// Changes the data and purges it through the admin API. Returns the new version, and the nodes
+    /// that have confirmed the purge.
     async fn purge(
         &self,
         number: usize,

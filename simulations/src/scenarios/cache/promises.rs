@@ -1,4 +1,5 @@
-//! The cache invariants: a caller gets only responses that are meant for it, and that are not older than purges allow.
+//! The cache invariants: a caller gets only responses that are meant for it, and that are not older
+//! than purges allow.
 
 use super::ledger::{Answer, Confirmation, Ledger, Page, Read};
 use crate::{
@@ -7,13 +8,15 @@ use crate::{
 };
 use std::time::Duration;
 
-/// The time within which a purge must reach all nodes, provided that no node is partitioned or down meanwhile.
+/// The time within which a purge must reach all nodes, provided that no node is partitioned or down
+/// meanwhile.
 pub(super) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long requests may still fail after a node or an endpoint is back.
 const SERVING_WITHIN: Duration = Duration::from_secs(1);
 
-/// The `Cache-Status` marker of a local cache hit. The next two mark a response from the region's cache, and one purged during its fetch.
+/// The `Cache-Status` marker of a local cache hit. The next two mark a response from the region's
+/// cache, and one purged during its fetch.
 const HIT: &str = "; hit";
 const FROM_REGION: &str = "detail=region";
 const PURGED: &str = "detail=purged";
@@ -53,7 +56,8 @@ pub(super) fn violations(ledger: &Ledger, plan: &ClusterPlan) -> Vec<Violation> 
     check_all(&ALL, ledger, plan)
 }
 
-/// Checks only the first two cache invariants, which apply even if a run has no cache hits and its faults never end.
+/// Checks only the first two cache invariants, which apply even if a run has no cache hits and its
+/// faults never end.
 pub(super) fn content_violations(ledger: &Ledger, plan: &ClusterPlan) -> Vec<Violation> {
     check_all(&ALL[..2], ledger, plan)
 }
@@ -118,7 +122,8 @@ fn foreign_body(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
     })
 }
 
-/// Each request that has got a version whose purge had been confirmed, by any node, before it began.
+/// Each request that has got a version whose purge had been confirmed, by any node, before it
+/// began.
 fn old_reads(ledger: &Ledger) -> impl Iterator<Item = (&Read, &Confirmation)> {
     answered(ledger).flat_map(|(read, answer)| {
         let is_newer = |purge: &&Confirmation| {
@@ -137,7 +142,8 @@ fn old_after_confirmation(ledger: &Ledger, plan: &ClusterPlan) -> Option<String>
         .map(|(read, purge)| describe(read, purge, plan))
 }
 
-/// Returns the reads of purged versions whose purge must reach all nodes, each with the time since the purge could begin to spread.
+/// Returns the reads of purged versions whose purge must reach all nodes, each with the time since
+/// the purge could begin to spread.
 fn late_reads<'a>(
     ledger: &'a Ledger,
     plan: &'a ClusterPlan,
@@ -157,8 +163,9 @@ fn old_after_repair(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
         .map(|(read, purge, _)| describe(read, purge, plan))
 }
 
-/// Returns the start of the first period of `CAUGHT_UP_WITHIN` without message loss after a purge. `None` if all nodes that have confirmed
-/// the purge stop before then, because purges are kept only in memory.
+/// Returns the start of the first period of `CAUGHT_UP_WITHIN` without message loss after a purge.
+/// `None` if all nodes that have confirmed the purge stop before then, because purges are kept only
+/// in memory.
 fn repair_begins(purge: &Confirmation, plan: &ClusterPlan) -> Option<Duration> {
     let ends = plan
         .faults
@@ -244,7 +251,8 @@ mod tests {
     };
     const HEALED: Duration = Duration::from_secs(10);
 
-    /// `a` and `b` confirm version 2 while `c` is cut off. The run has hits of both kinds, and then the given read.
+    /// `a` and `b` confirm version 2 while `c` is cut off. The run has hits of both kinds, and then
+    /// the given read.
     fn broken(
         node: usize,
         began: Duration,

@@ -123,7 +123,8 @@ impl CacheRun {
         }
     }
 
-    /// Runs until all callers are done, but no longer than `until`. Fails if a node cannot start, or makes no API key.
+    /// Runs until all callers are done, but no longer than `until`. Fails if a node cannot start,
+    /// or makes no API key.
     pub(super) fn play(
         &mut self,
         callers: Vec<impl Future<Output = ()> + 'static>,
@@ -176,7 +177,8 @@ fn file(plan: &ClusterPlan, node: usize, endpoint: IpAddr) -> String {
     )
 }
 
-/// Returns a cached route's configuration. Only responses of [`Page::Brief`] expire during a run, even after a clock jumps by an hour.
+/// Returns a cached route's configuration. Only responses of [`Page::Brief`] expire during a run,
+/// even after a clock jumps by an hour.
 fn route(page: Page) -> String {
     let cache = match page {
         Page::Own => r#"ttl = "10h", tags = ["item:{item}"]"#,

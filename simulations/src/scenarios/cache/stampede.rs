@@ -1,8 +1,10 @@
 //! A cache stampede: ten complete nodes in one region get four waves of simultaneous cache misses.
 //!
-//! The first wave requests one response, and the second requests it again after a purge. The third requests an uncacheable response. The
-//! fourth requests many responses while a node is killed or freezes. The scenario cannot tell which node owns a cache key, but with so many
-//! keys the failing node nearly always owns some. A freeze is simulated by a partition, which leaves connections open and silent.
+//! The first wave requests one response, and the second requests it again after a purge. The third
+//! requests an uncacheable response. The fourth requests many responses while a node is killed or
+//! freezes. The scenario cannot tell which node owns a cache key, but with so many keys the failing
+//! node nearly always owns some. A freeze is simulated by a partition, which leaves connections
+//! open and silent.
 
 use super::{
     caller::{CacheCaller, PATIENCE},
@@ -31,16 +33,19 @@ const ENDPOINT: &str = "shop";
 
 const CALLERS: usize = 1_000;
 
-/// How many of the callers at each node take part in the third wave, and in the fourth, where each asks for a response of its own.
+/// How many of the callers at each node take part in the third wave, and in the fourth, where each
+/// asks for a response of its own.
 const UNSTORABLE_PER_NODE: usize = 20;
 const KEYS_IN_FAULT: usize = 40;
 
 const RESPONSE_TIME: Duration = Duration::from_millis(300);
 
-/// The time allowed for connections and messages between the caller, its node, the cache key's owner and the endpoint.
+/// The time allowed for connections and messages between the caller, its node, the cache key's
+/// owner and the endpoint.
 const TRAVEL_TIME: Duration = Duration::from_millis(200);
 
-/// The time within which nodes notice a failed peer. A link counts as silent after a second, and links are checked four times a second.
+/// The time within which nodes notice a failed peer. A link counts as silent after a second, and
+/// links are checked four times a second.
 const NOTICED_WITHIN: Duration = Duration::from_millis(1_500);
 
 const WAVES: [Duration; 4] = [
@@ -51,7 +56,8 @@ const WAVES: [Duration; 4] = [
 ];
 const PURGED: Duration = Duration::from_secs(6);
 
-/// How much earlier than the other nodes one node gets its requests, so that it is the one that fetches for the region.
+/// How much earlier than the other nodes one node gets its requests, so that it is the one that
+/// fetches for the region.
 const HEAD_START: Duration = Duration::from_millis(100);
 
 /// What one wave has shown, without the requests at the node that fails.

@@ -20,7 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The most idle connections to one node. Further ones are closed.
 const IDLE_MAX: usize = 10;
 
-/// The pause between probes of a node that is not ready. It is short, so that callers find a node that is ready too early.
+/// The pause between probes of a node that is not ready. It is short, so that callers find a node
+/// that is ready too early.
 const PROBE_INTERVAL_UNREADY: Duration = Duration::from_millis(200);
 const PROBE_INTERVAL_READY: Duration = Duration::from_secs(2);
 
@@ -178,7 +179,8 @@ impl Balancer {
         connection.ready().await.ok()?;
         let (head, body) = connection.send_request(request).await.ok()?.into_parts();
         body.collect().await.ok()?;
-        // The connections are used in turn, so that none reaches the node's idle timeout just as a request is sent.
+        // The connections are used in turn, so that none reaches the node's idle timeout just as a
+        // request is sent.
         if let Some(target) = self
             .targets
             .borrow_mut()

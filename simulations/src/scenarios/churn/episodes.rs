@@ -8,7 +8,8 @@ use super::{balancer::Affinity, files::routes, operator::ApiKey, plan::Episode, 
 use std::{rc::Rc, time::Duration};
 use turmoil::Result;
 
-/// How long callers go on once refusals are no longer allowed. A caller that gets too small a share uses up its burst in this time.
+/// How long callers go on once refusals are no longer allowed. A caller that gets too small a share
+/// uses up its burst in this time.
 const WATCHED_FOR: Duration = Duration::from_secs(6);
 
 pub(super) fn play(run: &mut ChurnRun) -> Result {
@@ -75,7 +76,8 @@ fn install(run: &mut ChurnRun) -> Result {
     Ok(())
 }
 
-/// Creates a key for each caller, and starts the callers once all nodes accept the keys. Returns one of them.
+/// Creates a key for each caller, and starts the callers once all nodes accept the keys. Returns
+/// one of them.
 fn start_callers(run: &mut ChurnRun) -> Result<ApiKey> {
     let mut affinities = vec![Affinity::InTurn, Affinity::Newest];
     // A broken link affects only callers at one of its ends whose limit the other end owns.

@@ -3,7 +3,8 @@
 use super::plan::{Place, Plan};
 use crate::scenarios::cluster::{NODE_PORT, PEER_PORT, SEEDS, STATE, loopback};
 
-/// The nodes in the order of their starts. As with pods, the order of the names says nothing about age. No name is part of another.
+/// The nodes in the order of their starts. As with pods, the order of the names says nothing about
+/// age. No name is part of another.
 pub(super) const NODES: [&str; 16] = [
     "m00", "c01", "t02", "h03", "x04", "a05", "p06", "e07", "w08", "k09", "b10", "s11", "g12",
     "y13", "d14", "q15",

@@ -1,4 +1,5 @@
-//! Asks single nodes for their records, quota counts and problems, and writes the results into the ledger.
+//! Asks single nodes for their records, quota counts and problems, and writes the results into the
+//! ledger.
 
 use super::{
     balancer::Response,
@@ -16,7 +17,8 @@ use serde_json::Value;
 use std::{rc::Rc, time::Duration};
 use turmoil::Result;
 
-/// The time in which a record reaches all connected nodes or is reported as a problem, and in which a problem ends after its cause.
+/// The time in which a record reaches all connected nodes or is reported as a problem, and in which
+/// a problem ends after its cause.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(45);
 
 /// The ten seconds in which nodes learn of each other's quota counts, and time for the messages.
@@ -54,7 +56,8 @@ impl ChurnRun {
         }
     }
 
-    /// Waits for each running node to hold each record. If only some do in the end, that has to be a problem.
+    /// Waits for each running node to hold each record. If only some do in the end, that has to be
+    /// a problem.
     pub(super) fn inspect_records(&mut self) -> Result {
         let deadline = shim::elapsed() + REPAIRED_WITHIN;
         for record in self.records.clone() {
@@ -172,7 +175,8 @@ impl ChurnRun {
         self.wait(COUNTED_WITHIN)
     }
 
-    /// Reads each count from a tenant's second request to a node, because a node may fetch a count only after the first.
+    /// Reads each count from a tenant's second request to a node, because a node may fetch a count
+    /// only after the first.
     pub(super) fn inspect_quotas(&mut self) -> Result {
         let nodes = self.running.clone();
         self.call_as_tenants(&nodes, "/one")?;

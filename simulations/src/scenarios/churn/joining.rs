@@ -1,6 +1,8 @@
-//! Gives each node what admits it to the cluster, as `shoal cluster`, `shoal kubernetes init` or an external CA would.
+//! Gives each node what admits it to the cluster, as `shoal cluster`, `shoal kubernetes init` or an
+//! external CA would.
 //!
-//! The shared secrets come from the seed, because they decide which node owns the key of a limit. The keys of certificates do not.
+//! The shared secrets come from the seed, because they decide which node owns the key of a limit.
+//! The keys of certificates do not.
 
 use super::{
     files::{CLUSTER, NODES, REGIONS},
@@ -63,7 +65,8 @@ impl ClusterSecrets {
         }
     }
 
-    /// Gives later nodes the keyring and the CA of this one, as `shoal cluster token` or an updated Secret would.
+    /// Gives later nodes the keyring and the CA of this one, as `shoal cluster token` or an updated
+    /// Secret would.
     pub(super) fn follow(&mut self, store: &NodeStore, region: usize) -> Result {
         self.keyring = store.keyring().ok_or("a member has no keyring")?;
         self.authorities[region] = store
@@ -126,7 +129,8 @@ impl ClusterSecrets {
                 String::new()
             }
             Joining::Token => {
-                // Except in `years`, every node signs, because any of them may be the last one of its region.
+                // Except in `years`, every node signs, because any of them may be the last one of
+                // its region.
                 let grant = JoinGrant {
                     number: node as u64,
                     authority: signer.hash(),

@@ -1,4 +1,5 @@
-//! What callers and operators have observed in a run, and which refusals its faults allow. `promises` judges it.
+//! What callers and operators have observed in a run, and which refusals its faults allow.
+//! `promises` judges it.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 

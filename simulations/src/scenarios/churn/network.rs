@@ -1,4 +1,5 @@
-//! The faults of the network between nodes, and the refusals that the manual allows because of a fault.
+//! The faults of the network between nodes, and the refusals that the manual allows because of a
+//! fault.
 
 use super::{
     files::NODES,
@@ -90,7 +91,8 @@ impl ChurnRun {
         }
     }
 
-    /// Cuts nodes off from all others, and allows what follows from that. The caller heals the cut at the time `ends`.
+    /// Cuts nodes off from all others, and allows what follows from that. The caller heals the cut
+    /// at the time `ends`.
     pub(super) fn isolate(&mut self, side: &[usize], ends: Duration) {
         let rest = self.running_except(side);
         self.cut(side, &rest);
@@ -115,7 +117,8 @@ impl ChurnRun {
             }));
     }
 
-    /// Allows the refusals of the nodes of `side`, which lose contact with `lost` from now until `ends`.
+    /// Allows the refusals of the nodes of `side`, which lose contact with `lost` from now until
+    /// `ends`.
     pub(super) fn allow_for_loss(&self, side: &[usize], lost: &[usize], ends: Duration) {
         let now = shim::elapsed();
         let region = |node: &usize| self.hosts[*node].place.region;
@@ -126,7 +129,8 @@ impl ChurnRun {
                 .count()
         };
         let has_lost_region = lost.iter().any(|node| neighbours(node, side) == 0);
-        // Until the loss is noticed, a key's owner may not answer. That also affects nodes that start meanwhile.
+        // Until the loss is noticed, a key's owner may not answer. That also affects nodes that
+        // start meanwhile.
         let future: Vec<usize> = (self.hosts.len()..NODES.len()).collect();
         self.allow(&[side, &future].concat(), 429, now..now + SETTLED_WITHIN);
         for node in side {

@@ -18,7 +18,8 @@ use turmoil::Result;
 /// The timeout of a command, and of the wait for nodes to agree on the members.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The number of keys in one request of an import, and how many of them share one that is looked up later.
+/// The number of keys in one request of an import, and how many of them share one that is looked up
+/// later.
 const IMPORTED_AT_ONCE: usize = 400;
 const IMPORTED_PER_SAMPLE: usize = 100;
 
@@ -239,7 +240,8 @@ impl ChurnRun {
         Ok(())
     }
 
-    /// Applies a new document of at least `size` bytes, if the cluster holds the configuration. The run goes on if it is refused.
+    /// Applies a new document of at least `size` bytes, if the cluster holds the configuration. The
+    /// run goes on if it is refused.
     pub(super) fn add_document(&mut self, node: usize, size: usize) {
         if !self.plan.has_documents() {
             return;

@@ -1,4 +1,5 @@
-//! What a seed decides before its run: the episode, the way of joining, the regions and the settings.
+//! What a seed decides before its run: the episode, the way of joining, the regions and the
+//! settings.
 
 use crate::rng::SeededRng;
 use std::time::Duration;
@@ -14,7 +15,8 @@ pub(super) struct Plan {
     pub(super) stale_ok: Option<Duration>,
     /// Whether the rate limit has `partitioned = "keep"`.
     pub(super) keeps_share: bool,
-    /// The number of callers with a quota. Without any there is no quota, which would delay the readiness of nodes.
+    /// The number of callers with a quota. Without any there is no quota, which would delay the
+    /// readiness of nodes.
     pub(super) tenants: usize,
 }
 

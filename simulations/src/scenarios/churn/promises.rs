@@ -1,4 +1,5 @@
-//! The invariants of the scenario `churn`. They read only the ledger, and use none of the product's code.
+//! The invariants of the scenario `churn`. They read only the ledger, and use none of the product's
+//! code.
 
 #[cfg(test)]
 mod tests;
@@ -7,10 +8,12 @@ use super::ledger::{Answer, Expected, Ledger, Status};
 use crate::invariants::Violation;
 use std::time::Duration;
 
-/// The time in which a node that can reach the others becomes ready. It includes the pause between two attempts to connect.
+/// The time in which a node that can reach the others becomes ready. It includes the pause between
+/// two attempts to connect.
 pub(super) const READY_WITHIN: Duration = Duration::from_secs(30);
 
-/// The kinds of problems that have to end once the network works. `member_gone` rightly stays after a death.
+/// The kinds of problems that have to end once the network works. `member_gone` rightly stays after
+/// a death.
 const PASSING_KINDS: [&str; 7] = [
     "waiting_for_records",
     "link_broken",

@@ -1,4 +1,5 @@
-//! The simulated hosts of a run, and how nodes start and end. Each operation advances the simulation until it has finished.
+//! The simulated hosts of a run, and how nodes start and end. Each operation advances the
+//! simulation until it has finished.
 
 use super::{
     balancer::Balancer,
@@ -43,7 +44,8 @@ pub(super) const LATENCIES: Latencies = Latencies {
     far: (TICK.saturating_mul(3), TICK.saturating_mul(3)),
 };
 
-/// The length of each of the first two steps of a drain, and the time that the manual gives all steps together.
+/// The length of each of the first two steps of a drain, and the time that the manual gives all
+/// steps together.
 const DRAIN_STEP: Duration = Duration::from_millis(500);
 const STOPPED_WITHIN: Duration = Duration::from_secs(15);
 
@@ -64,7 +66,8 @@ pub(super) struct ChurnRun {
     pub(super) balancer: Rc<Balancer>,
     /// What nodes have confirmed to the operator.
     pub(super) records: Vec<Record>,
-    /// Work for the host of the callers and the operator, which reaches all nodes during every fault.
+    /// Work for the host of the callers and the operator, which reaches all nodes during every
+    /// fault.
     tasks: mpsc::UnboundedSender<LocalBoxFuture<'static, ()>>,
 }
 
@@ -146,7 +149,8 @@ impl ChurnRun {
         stepped.map(drop)
     }
 
-    /// Advances the simulation until the condition holds or the deadline has passed, and returns whether it holds.
+    /// Advances the simulation until the condition holds or the deadline has passed, and returns
+    /// whether it holds.
     fn step_until(
         &mut self,
         deadline: Duration,
@@ -221,7 +225,8 @@ impl ChurnRun {
             .enumerate()
             .map(|(other, name)| (loopback(other), self.sim.lookup(name)))
             .collect();
-        // What a node reads and writes is not traced, because the seed does not determine the keys of TLS.
+        // What a node reads and writes is not traced, because the seed does not determine the keys
+        // of TLS.
         let world = SimWorld::new(
             NODES[node],
             self.seed,
@@ -316,7 +321,8 @@ impl ChurnRun {
         self.step_until(deadline, |run| run.balancer.ready().contains(&node))
     }
 
-    /// Waits for nodes that can reach the others. The run cannot go on if one does not become ready.
+    /// Waits for nodes that can reach the others. The run cannot go on if one does not become
+    /// ready.
     pub(super) fn until_ready(&mut self, nodes: &[usize]) -> Result {
         let since = shim::elapsed();
         for node in nodes {
@@ -350,7 +356,8 @@ impl ChurnRun {
         Ok(())
     }
 
-    /// Ends nodes for good. Either their processes are killed, which closes their connections, or their machines fall silent.
+    /// Ends nodes for good. Either their processes are killed, which closes their connections, or
+    /// their machines fall silent.
     pub(super) fn kill(&mut self, nodes: &[usize]) {
         self.running = self.running_except(nodes);
         let is_silent = self.rng.one_in(2);

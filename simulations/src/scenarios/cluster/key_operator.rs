@@ -1,4 +1,5 @@
-//! Operators who create, change and revoke API keys, each at one node, while the cluster has faults; and the invariants about these keys.
+//! Operators who create, change and revoke API keys, each at one node, while the cluster has
+//! faults; and the invariants about these keys.
 
 use super::super::client::{AdminClient, AdminError, listed};
 use crate::{invariants::Violation, rng::SeededRng, shim};
@@ -42,7 +43,8 @@ pub(crate) struct KeyOperator<'a> {
     pub(super) rng: SeededRng,
     /// When changes stop.
     pub(super) until: Duration,
-    /// Whether requests wait until other nodes have stored the change, because disks may lose synced data in this run.
+    /// Whether requests wait until other nodes have stored the change, because disks may lose
+    /// synced data in this run.
     pub(super) waits_for_cluster: bool,
     pub(super) register: &'a Mutex<KeyRegister>,
 }
@@ -129,7 +131,8 @@ impl KeyOperator<'_> {
                         &json!({ "key": known.key }),
                     )
                     .await?;
-                // Another node may have revoked the key since, and an unreliable disk may have lost it.
+                // Another node may have revoked the key since, and an unreliable disk may have lost
+                // it.
                 let may_be_revoked = self
                     .register()
                     .keys
@@ -181,11 +184,13 @@ impl KeyOperator<'_> {
         for key in listed(&page)? {
             let mut key = key.clone();
             let id = key["id"].as_str().ok_or("a key has an id")?.to_owned();
-            // Uses are no part of the record: each node knows its own at once, and those of others a while later.
+            // Uses are no part of the record: each node knows its own at once, and those of others
+            // a while later.
             key["last_used_here"].take();
             key["last_used"].take();
             if key["state"] == "revoked" {
-                // Only the revocation is compared: some nodes may know of a later edit, and others not.
+                // Only the revocation is compared: some nodes may know of a later edit, and others
+                // not.
                 key = json!({
                     "state": "revoked",
                     "revoked": key["revoked"],

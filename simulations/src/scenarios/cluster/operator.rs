@@ -1,4 +1,5 @@
-//! An operator at each node. It polls the admin API for members and links, and records what has changed.
+//! An operator at each node. It polls the admin API for members and links, and records what has
+//! changed.
 
 use super::{
     super::client::{AdminClient, AdminError, listed},
@@ -59,8 +60,8 @@ pub(crate) struct Views {
 /// How long after the last fault API keys are still created and changed.
 const ORDERS_AFTERWARDS: Duration = Duration::from_secs(2);
 
-/// The age from which a connection to a peer counts as a link. A node that has not dialed its link opens a separate, short-lived connection
-/// for each request to that peer.
+/// The age from which a connection to a peer counts as a link. A node that has not dialed its link
+/// opens a separate, short-lived connection for each request to that peer.
 const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// What the operators have recorded.
@@ -75,7 +76,8 @@ pub(crate) struct ClusterFindings {
 }
 
 impl ClusterFindings {
-    /// Checks that no two nodes have more than one link. An unused second link would stay open as long as both nodes run.
+    /// Checks that no two nodes have more than one link. An unused second link would stay open as
+    /// long as both nodes run.
     pub(crate) fn violations(&self, nodes: &[&str]) -> Vec<Violation> {
         let open = |one, two| self.dialed.get(&(one, two)).copied().unwrap_or_default();
         let pairs = (0..nodes.len()).flat_map(|two| (0..two).map(move |one| (one, two)));

@@ -1,8 +1,8 @@
 //! The nodes of a run and their faults, all of which are known before the run begins.
 //!
-//! A cut closes network paths, each from one host to another. Several cuts may close the same path, which is open again
-//! after the last of them. The closed paths at any time therefore follow from the plan alone, both for the network and
-//! for the invariants.
+//! A cut closes network paths, each from one host to another. Several cuts may close the same path,
+//! which is open again after the last of them. The closed paths at any time therefore follow from
+//! the plan alone, both for the network and for the invariants.
 
 use crate::{trace::Trace, world::DiskFault};
 use std::{collections::BTreeSet, fmt, time::Duration};
@@ -33,7 +33,8 @@ pub(crate) enum FaultKind {
         paths: BTreeSet<NetworkPath>,
         latency: Duration,
     },
-    /// The process is killed and started again. Its disk stays; after a power cut, unsynced writes may be lost.
+    /// The process is killed and started again. Its disk stays; after a power cut, unsynced writes
+    /// may be lost.
     Crash { node: usize, power: bool },
     /// The process is told to leave, and is started again.
     Restart { node: usize },
@@ -49,7 +50,8 @@ pub(crate) enum FaultKind {
     Amend { percent: u64 },
     /// The external store for limits crashes, and comes back empty.
     Store,
-    /// The names of endpoints resolve to other addresses from the beginning of the fault. At its end the old addresses stop.
+    /// The names of endpoints resolve to other addresses from the beginning of the fault. At its
+    /// end the old addresses stop.
     Move,
 }
 
@@ -73,7 +75,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) seeds: Vec<usize>,
     /// Ordered by when they begin.
     pub(crate) faults: Vec<Fault>,
-    /// Whether the run takes hours. Then polls are rarer, and callers send few requests while nothing changes.
+    /// Whether the run takes hours. Then polls are rarer, and callers send few requests while
+    /// nothing changes.
     pub(crate) is_long: bool,
 }
 
@@ -181,7 +184,8 @@ impl ClusterPlan {
         at < self.places[node].starts || self.faults.iter().any(gone)
     }
 
-    /// The last change of running nodes or of reachability until `at`. Other faults must not make nodes lose sight of each other.
+    /// The last change of running nodes or of reachability until `at`. Other faults must not make
+    /// nodes lose sight of each other.
     pub(crate) fn last_reachability_change(&self, at: Duration) -> Duration {
         let parts = |fault: &&Fault| {
             matches!(
@@ -221,8 +225,10 @@ impl ClusterPlan {
             .min()
     }
 
-    /// The nodes that a node reaches directly or through others, including itself. A connection needs both directions.
-    /// It is only made if one of the two is `acquainted` with the other, because nodes do not dial unknown addresses.
+    /// The nodes that a node reaches directly or through others, including itself. A connection
+    /// needs both directions.
+    /// It is only made if one of the two is `acquainted` with the other, because nodes do not dial
+    /// unknown addresses.
     pub(crate) fn reached_from(
         &self,
         node: usize,
@@ -248,8 +254,8 @@ impl ClusterPlan {
         reached
     }
 
-    /// Begins and ends the faults of the network and of endpoints that are due. Returns each fault that begins or ends
-    /// now, with `true` if it ends.
+    /// Begins and ends the faults of the network and of endpoints that are due. Returns each fault
+    /// that begins or ends now, with `true` if it ends.
     pub(crate) fn apply(
         &self,
         active: &mut ActiveFaults,
@@ -453,7 +459,8 @@ impl FaultKind {
         .flatten()
     }
 
-    /// Cuts all paths between two sets of hosts; with `one_way` only those from the first to the second.
+    /// Cuts all paths between two sets of hosts; with `one_way` only those from the first to the
+    /// second.
     pub(crate) fn cut(
         what: &str,
         one: &[&'static str],

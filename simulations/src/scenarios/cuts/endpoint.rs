@@ -1,4 +1,5 @@
-//! An endpoint that always answers. All faults of this scenario are in the network and in the nodes.
+//! An endpoint that always answers. All faults of this scenario are in the network and in the
+//! nodes.
 
 use crate::{
     history::{History, Id},

@@ -93,7 +93,8 @@ impl CutsRecords<'_> {
     }
 }
 
-/// Checks that a request fails only if no endpoint is available to its node, that is, has been reachable for [`KNOWN_WITHIN`].
+/// Checks that a request fails only if no endpoint is available to its node, that is, has been
+/// reachable for [`KNOWN_WITHIN`].
 fn failures_are_explained(run: &CutsRecords<'_>) -> Result<(), String> {
     for (id, exchange) in run
         .record
@@ -153,7 +154,8 @@ fn names(numbers: &BTreeSet<usize>) -> String {
     numbers.iter().map(|number| NODES[*number]).collect()
 }
 
-/// Checks that each node lists the nodes that it can reach as alive. A node can dial only the seeds and the nodes that it has seen.
+/// Checks that each node lists the nodes that it can reach as alive. A node can dial only the seeds
+/// and the nodes that it has seen.
 fn reachable_nodes_are_alive(run: &CutsRecords<'_>) -> Result<(), String> {
     let mut seen: BTreeSet<(usize, usize)> = BTreeSet::new();
     for poll in &run.findings.polls {
@@ -240,7 +242,8 @@ fn generations_grow(run: &CutsRecords<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Inside a region all nodes that reach each other have a link. The two ends agree on which of them dialed it.
+/// Inside a region all nodes that reach each other have a link. The two ends agree on which of them
+/// dialed it.
 fn one_link(run: &CutsRecords<'_>) -> Result<(), String> {
     let mut latest: BTreeMap<usize, &MemberPoll> = BTreeMap::new();
     for poll in &run.findings.polls {
@@ -272,7 +275,8 @@ fn one_link(run: &CutsRecords<'_>) -> Result<(), String> {
             let right = match (here, there) {
                 (Some(here), Some(there)) => here != there && !is_cut,
                 (None, None) => is_cut || !neighbours || (unacquainted && !one_is_seed),
-                // Unused links between regions are closed, and the two polls are not at the same instant.
+                // Unused links between regions are closed, and the two polls are not at the same
+                // instant.
                 (Some(_), None) | (None, Some(_)) => !neighbours,
             };
             if !right {

@@ -1,7 +1,8 @@
-//! Three complete nodes get a configuration change that crashes every node that loads it. A supervisor restarts them.
+//! Three complete nodes get a configuration change that crashes every node that loads it. A
+//! supervisor restarts them.
 //!
-//! Once the nodes have reverted to the earlier configuration by themselves, an operator rolls the change back. Then one node is killed, and
-//! must restart with the earlier configuration.
+//! Once the nodes have reverted to the earlier configuration by themselves, an operator rolls the
+//! change back. Then one node is killed, and must restart with the earlier configuration.
 
 use super::{
     ENDPOINTS, FIRST_CHANGE, NODES,
@@ -41,11 +42,14 @@ const CASES: [Case; 4] = [Case::Tried, Case::AtStart, Case::TriedElsewhere, Case
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Case {
-    /// The change crashes a node when it is loaded, and is applied with a trial. The node that receives it is the first to load it.
+    /// The change crashes a node when it is loaded, and is applied with a trial. The node that
+    /// receives it is the first to load it.
     Tried,
-    /// Like `Tried`, but the node that receives the change is skipped, so another node loads it first.
+    /// Like `Tried`, but the node that receives the change is skipped, so another node loads it
+    /// first.
     TriedElsewhere,
-    /// The change is stored. Then a file that it names starts to crash every node that reads it, and all nodes are restarted.
+    /// The change is stored. Then a file that it names starts to crash every node that reads it,
+    /// and all nodes are restarted.
     AtStart,
     /// The change passes its trial, and crashes after [`LATE`].
     Late,
@@ -103,7 +107,8 @@ impl Supervisor<'_> {
         self.wait(2 * FIRST_CHANGE)?;
         let first = self.change(Action::Put(Content::Answer));
         let earlier = self.send(first)?;
-        // Nodes go back to their last good configuration, and without one to that before the last change.
+        // Nodes go back to their last good configuration, and without one to that before the last
+        // change.
         let is_good = case == Case::AtStart && self.rng.one_in(3);
         self.wait(if is_good {
             GOOD_AFTER + SETTLED_WITHIN
@@ -240,7 +245,8 @@ impl Supervisor<'_> {
         Ok(mark)
     }
 
-    /// Returns the index of the change that a node serves. `None` if the node is down or has no documents.
+    /// Returns the index of the change that a node serves. `None` if the node is down or has no
+    /// documents.
     fn serving(&self, node: usize) -> Option<Mark> {
         let is_up = self.run.cluster.machines[node].up.load(Relaxed);
         self.run

@@ -15,10 +15,12 @@ pub(super) const DEAD_ENDPOINT: &str = "192.0.2.1:9001";
 /// The file that [`Content::Secret`] names.
 pub(super) const SECRET: &str = "/run/secrets/key";
 
-/// The index of a change. It is in the change's message, and in the ids of two routes of its document.
+/// The index of a change. It is in the change's message, and in the ids of two routes of its
+/// document.
 pub(super) type Mark = usize;
 
-/// What a document contains in addition to the two routes that identify its change. An additional route has the document's name as its id.
+/// What a document contains in addition to the two routes that identify its change. An additional
+/// route has the document's name as its id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Content {
     Nothing,
@@ -44,7 +46,8 @@ pub(super) enum Action {
     Remove,
     /// Undoes the last change.
     Undo,
-    /// Restores the document to one of its acknowledged changes, selected by this index modulo their number.
+    /// Restores the document to one of its acknowledged changes, selected by this index modulo
+    /// their number.
     Restore(usize),
 }
 
@@ -175,8 +178,8 @@ impl Change {
 }
 
 impl Content {
-    /// Builds the body of a PUT for the document. The two routes that identify the change are in separate files, to reveal a partial
-    /// update.
+    /// Builds the body of a PUT for the document. The two routes that identify the change are in
+    /// separate files, to reveal a partial update.
     pub(super) fn body(self, document: &str, mark: Mark) -> Value {
         const ANSWER: &str = "respond = { body = \"hello\" }";
         const OPEN: &str = "auth = \"none\"";

@@ -1,4 +1,5 @@
-//! An operator at each node. It sends the changes that are due to the admin API, and records what the node serves.
+//! An operator at each node. It sends the changes that are due to the admin API, and records what
+//! the node serves.
 
 use super::ledger::{Action, Answer, FinalReport, Mark, Served, SharedLedger, mark_of};
 use crate::{

@@ -11,7 +11,8 @@ use crate::{
 use serde_json::Value;
 use std::time::Duration;
 
-/// The time within which a node serves a change that it has received, and the simulated operator records that.
+/// The time within which a node serves a change that it has received, and the simulated operator
+/// records that.
 const NOTICED_WITHIN: Duration = Duration::from_millis(200);
 
 /// Returns the evidence if the invariant is broken.
@@ -108,7 +109,8 @@ fn broken_document(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
     })
 }
 
-/// Finds an acknowledged change that was lost. Nodes fetch older revisions only once a minute, so one node's history having it is enough.
+/// Finds an acknowledged change that was lost. Nodes fetch older revisions only once a minute, so
+/// one node's history having it is enough.
 fn lost_change(ledger: &Ledger, _: &ClusterPlan) -> Option<String> {
     let report = ledger.reports.values().next()?;
     ledger
@@ -152,7 +154,8 @@ fn refused_but_kept(ledger: &Ledger, _: &ClusterPlan) -> Option<String> {
     Some(format!("m{mark} of {}", change.document))
 }
 
-/// Finds a conflict-free change that was refused during the partition. A failure is allowed if a member came or went meanwhile.
+/// Finds a conflict-free change that was refused during the partition. A failure is allowed if a
+/// member came or went meanwhile.
 fn refused_in_cut(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
     ledger
         .changes
@@ -202,7 +205,8 @@ fn opened_route(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
     })
 }
 
-/// Whether the change's route relies on the auth provider, and the node served a stored document `main` with that provider throughout.
+/// Whether the change's route relies on the auth provider, and the node served a stored document
+/// `main` with that provider throughout.
 fn saw_protected(ledger: &Ledger, change: &Change) -> bool {
     let (Some(sent), Some(answer)) = (change.sent, &change.answer) else {
         return false;

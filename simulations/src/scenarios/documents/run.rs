@@ -96,7 +96,8 @@ impl DocumentRun {
         }
     }
 
-    /// Advances the simulation by one tick. Fails if a node cannot start, or its admin API does not answer.
+    /// Advances the simulation by one tick. Fails if a node cannot start, or its admin API does not
+    /// answer.
     pub(super) fn step(&mut self) -> Result<(), Violation> {
         self.cluster.advance(&mut self.sim);
         let stepped = self.sim.step();
@@ -123,7 +124,8 @@ impl DocumentRun {
     }
 }
 
-/// A mock endpoint that only accepts connections. It gets no requests, because the trial of a change only connects to it.
+/// A mock endpoint that only accepts connections. It gets no requests, because the trial of a
+/// change only connects to it.
 async fn accept_all(port: u16) -> turmoil::Result {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     loop {

@@ -1,4 +1,5 @@
-//! Measures how far a caller can exceed a limit that counts costs reported in responses. `docs/cost.md` states the maximum.
+//! Measures how far a caller can exceed a limit that counts costs reported in responses.
+//! `docs/cost.md` states the maximum.
 
 use super::{MeasurementTable, seconds, unreliable};
 use crate::limit_cluster::{LimitCluster, LimitClusterSetup};
@@ -29,8 +30,8 @@ impl MeasurementTable<'_> {
             within: StrictScope::Cluster,
             wait: Duration::from_millis(240),
         });
-        // The promise is the requests in flight, one more that is admitted while a charge travels, and one for each node if messages are
-        // lost. An eighth of the quota is another seven.
+        // The promise is the requests in flight, one more that is admitted while a charge travels,
+        // and one for each node if messages are lost. An eighth of the quota is another seven.
         let cases = [
             ("1 node, 8 in flight", setup(1, 1), 8, 5_000, 8.0),
             ("5 nodes, 1 in flight", setup(5, 1), 1, 5_000, 2.0),
@@ -88,8 +89,9 @@ impl MeasurementTable<'_> {
     }
 }
 
-/// A caller keeps `in_flight` requests going, each at the next node. Returns the most tokens by which its admitted requests were ever ahead of
-/// the limit, and the part of the limit that it has got in the end.
+/// A caller keeps `in_flight` requests going, each at the next node. Returns the most tokens by
+/// which its admitted requests were ever ahead of the limit, and the part of the limit that it has
+/// got in the end.
 fn play(setup: LimitClusterSetup, in_flight: usize, cost: u64) -> (f64, f64) {
     let (nodes, quota) = (setup.nodes, setup.quota);
     let allowed = |now: Duration| {

@@ -1,4 +1,5 @@
-//! Measurements that need days of simulated time: counters that wrap, debts older than a day, and new quota windows.
+//! Measurements that need days of simulated time: counters that wrap, debts older than a day, and
+//! new quota windows.
 //!
 //! Time jumps from one event to the next, so that hours with few events cost little.
 
@@ -37,7 +38,8 @@ impl MeasurementTable<'_> {
         self.days();
     }
 
-    /// A limit of 60 per minute that is used for three minutes of every hour, each time in other regions. Some hours have a fault.
+    /// A limit of 60 per minute that is used for three minutes of every hour, each time in other
+    /// regions. Some hours have a fault.
     fn minutes(&mut self) {
         let rate = Rate {
             count: 60,
@@ -90,7 +92,8 @@ impl MeasurementTable<'_> {
         }
         let what = "a week of 60 a minute, 9 nodes, 3 regions";
         self.row(what, "of what one bucket admits", 0.97..=1.0, least);
-        // Nodes reserve half of a burst for themselves until they know of the demand at other nodes.
+        // Nodes reserve half of a burst for themselves until they know of the demand at other
+        // nodes.
         self.row(what, "more tokens in any hour", 0.0..=30.0, more);
         self.row(
             what,
@@ -127,7 +130,8 @@ impl MeasurementTable<'_> {
         }
     }
 
-    /// A limit of ten per week, used every few hours at random nodes: tokens that were taken days ago still count.
+    /// A limit of ten per week, used every few hours at random nodes: tokens that were taken days
+    /// ago still count.
     fn seldom(&mut self) {
         let rate = Rate {
             count: 10,

@@ -1,4 +1,5 @@
-//! Sends calls to the nodes, as browsers and programs behind a load balancer do, and records their answers.
+//! Sends calls to the nodes, as browsers and programs behind a load balancer do, and records their
+//! answers.
 
 use super::{
     NODES,
@@ -34,7 +35,8 @@ use turmoil::net::TcpStream;
 pub(super) const HOST: &str = "shop.test";
 pub(super) const SESSION_COOKIE: &str = "shoal-login-people=";
 
-/// How long a caller waits for a response. A caller that disconnects early waits only for `LEAVES_AFTER`.
+/// How long a caller waits for a response. A caller that disconnects early waits only for
+/// `LEAVES_AFTER`.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LEAVES_AFTER: Duration = Duration::from_millis(150);
 

@@ -9,7 +9,8 @@ use hyper::Method;
 use serde_json::{Value, json};
 use std::{fmt, time::Duration};
 
-/// The optional behaviours (habits) that a run's callers may have in addition to plain reads and writes.
+/// The optional behaviours (habits) that a run's callers may have in addition to plain reads and
+/// writes.
 pub(super) const HABITS: [&str; 13] = [
     "accents",
     "conditions",
@@ -28,7 +29,8 @@ pub(super) const HABITS: [&str; 13] = [
 
 pub(super) const GRPC: &str = "grpc";
 
-/// The caller behaviour whose runs also have a `require` rule in `[defaults]`. Runs with `LOCKS` have a locked `deny` there.
+/// The caller behaviour whose runs also have a `require` rule in `[defaults]`. Runs with `LOCKS`
+/// have a locked `deny` there.
 pub(super) const HIDDEN_PATHS: &str = "hidden-paths";
 pub(super) const LOCKS: &str = "locks";
 
@@ -63,7 +65,8 @@ pub(super) enum Place {
 
 #[derive(Clone, Debug)]
 pub(super) struct Call {
-    /// The number of the call, or of the one that it repeats. It is in a header, and in the body of a write.
+    /// The number of the call, or of the one that it repeats. It is in a header, and in the body of
+    /// a write.
     pub(super) case: usize,
     pub(super) node: usize,
     pub(super) team: usize,
@@ -77,7 +80,8 @@ pub(super) struct Call {
     pub(super) is_beta: bool,
     /// Whether this is a cross-site request.
     pub(super) is_foreign: bool,
-    /// The load balancer cookie that the request sends back, with the number of the call that received it.
+    /// The load balancer cookie that the request sends back, with the number of the call that
+    /// received it.
     pub(super) returned: Option<(usize, String)>,
     pub(super) mcp_session: Option<String>,
     /// Whether the request counts against quotas.
@@ -100,7 +104,8 @@ pub(super) struct Call {
 pub(super) struct Answer {
     /// The HTTP status. For a gRPC call, the HTTP equivalent of its gRPC status.
     pub(super) status: u16,
-    /// The index in `Ledger::arrivals` of the upstream request for which an endpoint produced this response.
+    /// The index in `Ledger::arrivals` of the upstream request for which an endpoint produced this
+    /// response.
     pub(super) made: Option<usize>,
     pub(super) message_id: Option<String>,
     pub(super) etag: Option<String>,
@@ -152,7 +157,8 @@ impl Call {
         Self::new(node, team, "/stamp")
     }
 
-    /// Creates a GET request that the route with index `slot` matches and admits, whatever features the route has.
+    /// Creates a GET request that the route with index `slot` matches and admits, whatever features
+    /// the route has.
     pub(super) fn aimed(node: usize, team: usize, slot: usize) -> Self {
         let path = ["/reports/1", "/items/12", "/items/1"][slot];
         Self {
@@ -163,7 +169,8 @@ impl Call {
         }
     }
 
-    /// Generates a random request. Half of them are built to pass a route's checks, so that even the strictest route serves some.
+    /// Generates a random request. Half of them are built to pass a route's checks, so that even
+    /// the strictest route serves some.
     pub(super) fn draw(
         rng: &mut SeededRng,
         node: usize,
@@ -285,7 +292,8 @@ impl Call {
         matches!(self.who, Who::Dana | Who::Ole)
     }
 
-    /// Whether the request has the `Origin` header that `cors` allows. False until the request has been given its number.
+    /// Whether the request has the `Origin` header that `cors` allows. False until the request has
+    /// been given its number.
     pub(super) fn is_of_app(&self) -> bool {
         self.case != usize::MAX && self.case.is_multiple_of(5) && !self.is_of_browser()
     }

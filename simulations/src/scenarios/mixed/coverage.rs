@@ -1,4 +1,5 @@
-//! Counts which features have acted on one route, and which have served requests during each operator action.
+//! Counts which features have acted on one route, and which have served requests during each
+//! operator action.
 //!
 //! Each run writes that into its trace, and a sweep adds up the lines of all its runs.
 
@@ -28,7 +29,8 @@ const NEVER_CACHED: [&str; 5] = [
     "request.method.write",
 ];
 
-/// Writes the features of each route that have acted on a request, and those that have served one during each action.
+/// Writes the features of each route that have acted on a request, and those that have served one
+/// during each action.
 pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
     let mut routes = BTreeMap::<&Names, Names>::new();
     let mut met = BTreeMap::<&str, Names>::new();
@@ -72,7 +74,8 @@ pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
     }
 }
 
-/// Whether a feature of its route has acted on a request that was served. Most act on every request.
+/// Whether a feature of its route has acted on a request that was served. Most act on every
+/// request.
 fn has_acted(feature: &str, call: &Call, ledger: &Ledger) -> bool {
     let arrival = call
         .answer
@@ -101,7 +104,8 @@ fn has_acted(feature: &str, call: &Call, ledger: &Ledger) -> bool {
 /// What the runs of a sweep have covered.
 #[derive(Default)]
 pub(crate) struct Coverage {
-    /// The combinations that were tested: pairs of two features, or of an operator action and a feature.
+    /// The combinations that were tested: pairs of two features, or of an operator action and a
+    /// feature.
     pairs: BTreeSet<(String, String)>,
     /// How many runs have met each known failure.
     known: BTreeMap<String, u64>,
@@ -128,7 +132,8 @@ impl Coverage {
         }
     }
 
-    /// Returns a coverage report, and whether the coverage is sufficient. A sweep of `ROUND` seeds must cover all combinations.
+    /// Returns a coverage report, and whether the coverage is sufficient. A sweep of `ROUND` seeds
+    /// must cover all combinations.
     pub(crate) fn report(&self) -> (String, bool) {
         let names = || FEATURES.iter().map(|feature| feature.name);
         let pairs = names()
@@ -136,7 +141,8 @@ impl Coverage {
             .flat_map(|(at, one)| names().skip(at + 1).map(move |other| (one, other)));
         let pairs =
             pairs.filter(|(one, other)| !(NEVER_CACHED.contains(one) && CACHE.contains(other)));
-        // Asking the product about each pair takes a minute without optimisation, so a shorter sweep counts those that it refuses, too.
+        // Asking the product about each pair takes a minute without optimisation, so a shorter
+        // sweep counts those that it refuses, too.
         let pairs: Vec<(&str, &str)> = pairs
             .filter(|(one, other)| self.runs < ROUND || can_stand_together(one, other))
             .collect();

@@ -1,5 +1,6 @@
-//! The mock endpoints of both teams: a data store with a version for each path, whose responses identify the request and its caller. The
-//! same host runs faulty endpoints that a bad change may point to, a trace collector, a processor, a mirror, and the OIDC issuer.
+//! The mock endpoints of both teams: a data store with a version for each path, whose responses
+//! identify the request and its caller. The same host runs faulty endpoints that a bad change may
+//! point to, a trace collector, a processor, a mirror, and the OIDC issuer.
 
 use super::{
     ext_proc::{self, EXT_PROC_PORT},
@@ -31,7 +32,8 @@ use tokio::{
 };
 use turmoil::net::{TcpListener, TcpStream};
 
-/// The address of the host that runs the mock endpoints. It is the address of the first host of any simulation.
+/// The address of the host that runs the mock endpoints. It is the address of the first host of any
+/// simulation.
 pub(super) const STORE: Ipv4Addr = Ipv4Addr::new(192, 168, 0, 1);
 pub(super) const COLLECTOR_PORT: u16 = 4318;
 pub(super) const PROCESSOR_PORT: u16 = 4400;
@@ -40,7 +42,8 @@ pub(super) const MIRROR_PORT: u16 = 4500;
 /// The status with which the processor refuses a request for Bonn, or with an invalid body.
 pub(super) const PROCESSOR_REFUSES: u16 = 406;
 
-/// A card number that appears in each endpoint response and in a static file, and that a processor masks.
+/// A card number that appears in each endpoint response and in a static file, and that a processor
+/// masks.
 pub(super) const CARD: &str = "4111-1111";
 
 /// The start of the id of an MCP session, which each answer has. The endpoint's port follows.
@@ -51,7 +54,8 @@ pub(super) const TENANT: &str = "x-tenant";
 
 const SITES: [Site; 3] = [Site::Right, Site::Wrong, Site::Failing];
 
-/// One in this many requests takes the time `SLOW`, which is longer than a caller that disconnects early waits.
+/// One in this many requests takes the time `SLOW`, which is longer than a caller that disconnects
+/// early waits.
 const SLOW_ONE_IN: u64 = 10;
 const SLOW: Duration = Duration::from_millis(300);
 
@@ -68,7 +72,8 @@ pub(super) fn name_of_credential(credential: &str) -> String {
 struct Endpoint {
     seed: u64,
     port: u16,
-    /// The team that this endpoint belongs to, and how it responds. `None` for the collector, the processor, the mirror and the issuer.
+    /// The team that this endpoint belongs to, and how it responds. `None` for the collector, the
+    /// processor, the mirror and the issuer.
     of: Option<(usize, Site, Role)>,
     ledger: SharedLedger,
 }
@@ -259,7 +264,8 @@ impl Endpoint {
                 .body(Full::from("{}"))
                 .map_err(io::Error::other);
         }
-        // A read has the version of its beginning, and a write takes effect at its end, which leaves the most time for a purge to be missed.
+        // A read has the version of its beginning, and a write takes effect at its end, which
+        // leaves the most time for a purge to be missed.
         if SeededRng::of(self.seed, &format!("arrival {number}")).one_in(SLOW_ONE_IN) {
             sleep(SLOW).await;
         }
@@ -287,7 +293,8 @@ impl Endpoint {
             .map_err(io::Error::other)
     }
 
-    /// The mirror hangs for one copy in three. Its answers repeat the copy's target and headers, as names and as values.
+    /// The mirror hangs for one copy in three. Its answers repeat the copy's target and headers, as
+    /// names and as values.
     async fn answer_copy(
         self,
         head: hyper::http::request::Parts,
@@ -330,7 +337,8 @@ impl Endpoint {
     }
 }
 
-/// Whether to refuse this request. The first service of a route with `fallback` refuses every third request that can fail over.
+/// Whether to refuse this request. The first service of a route with `fallback` refuses every third
+/// request that can fail over.
 fn is_throttled(headers: &HeaderMap, body: &[u8]) -> bool {
     let header = |name: &str| {
         headers
@@ -347,8 +355,9 @@ fn is_throttled(headers: &HeaderMap, body: &[u8]) -> bool {
             .is_ok_and(|case: usize| case.is_multiple_of(3))
 }
 
-/// Builds the mock endpoint's response. Like PostgREST, it answers a `Range` of rows with 200. One item has an explicit freshness lifetime,
-/// and another is compressed even if the request does not ask for that. The catalog is the same for all callers.
+/// Builds the mock endpoint's response. Like PostgREST, it answers a `Range` of rows with 200. One
+/// item has an explicit freshness lifetime, and another is compressed even if the request does not
+/// ask for that. The catalog is the same for all callers.
 fn respond(
     mut response: hyper::http::response::Builder,
     headers: &HeaderMap,

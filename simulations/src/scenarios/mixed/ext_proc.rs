@@ -1,5 +1,5 @@
-//! A mock processor that speaks Envoy's `ext_proc` protocol. It masks the card number in each response, adds the caller's name to the
-//! response, and marks the body of each request.
+//! A mock processor that speaks Envoy's `ext_proc` protocol. It masks the card number in each
+//! response, adds the caller's name to the response, and marks the body of each request.
 
 use super::endpoint::CARD;
 use crate::shim;
@@ -139,7 +139,8 @@ impl Dialogue {
     }
 }
 
-/// Builds an `ext_proc` response that replaces the body with `body`, adding the field `name` if the body is a JSON object.
+/// Builds an `ext_proc` response that replaces the body with `body`, adding the field `name` if the
+/// body is a JSON object.
 fn with_field(body: &[u8], name: &str, value: Value) -> PartResponse {
     let body = match serde_json::from_slice::<serde_json::Map<_, _>>(body) {
         Ok(mut fields) => {

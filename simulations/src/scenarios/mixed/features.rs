@@ -1,18 +1,21 @@
-//! The features that a route can be given, each as the keys that it adds to the route, to its service and to its queue.
+//! The features that a route can be given, each as the keys that it adds to the route, to its
+//! service and to its queue.
 //!
-//! A new top-level key of these three tables belongs into [`FEATURES`] or, with a reason, into `NOT_DRAWN`.
+//! A new top-level key of these three tables belongs into [`FEATURES`] or, with a reason, into
+//! `NOT_DRAWN`.
 
 use std::collections::BTreeSet;
 
 /// Names of features, of habits of callers and of actions of operators.
 pub(super) type Names = BTreeSet<&'static str>;
 
-/// A route feature, as TOML fragments for the route, its service and its queue. In the fragments, `$TEAM` is the team's name, `$ID` the
-/// route's id, `$SERVICE` and `$QUEUE` the names of its service and queue, `$PORT` its endpoint's port, and `$SECRET` the file with the
-/// team's secret.
+/// A route feature, as TOML fragments for the route, its service and its queue. In the fragments,
+/// `$TEAM` is the team's name, `$ID` the route's id, `$SERVICE` and `$QUEUE` the names of its
+/// service and queue, `$PORT` its endpoint's port, and `$SECRET` the file with the team's secret.
 pub(super) struct Feature {
     pub(super) name: &'static str,
-    /// The features of which this feature requires at least one. If a route has none of them, the first is added.
+    /// The features of which this feature requires at least one. If a route has none of them, the
+    /// first is added.
     pub(super) needs: &'static [&'static str],
     pub(super) route: &'static str,
     pub(super) service: &'static str,

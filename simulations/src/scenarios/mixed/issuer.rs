@@ -1,4 +1,5 @@
-//! A stateless mock OIDC issuer. An authorization code contains the user's name and the nonce, and a refresh token the user's name.
+//! A stateless mock OIDC issuer. An authorization code contains the user's name and the nonce, and
+//! a refresh token the user's name.
 
 use super::{endpoint::STORE, texts::secret};
 use crate::shim::EPOCH;
@@ -90,7 +91,8 @@ fn tokens(form: &str, key: &EncodingKey) -> Option<Value> {
     }))
 }
 
-/// Returns an opaque token of the client `initech`, which the issuer revokes at the simulated time `until`.
+/// Returns an opaque token of the client `initech`, which the issuer revokes at the simulated time
+/// `until`.
 pub(super) fn opaque_token(user: &str, until: std::time::Duration) -> String {
     format!("{user}_{}_{}", until.as_millis(), secret("opaque"))
 }

@@ -1,13 +1,16 @@
-//! Known invariant violations that are not fixed yet. A run that hits them lists them, and still passes.
+//! Known invariant violations that are not fixed yet. A run that hits them lists them, and still
+//! passes.
 //!
-//! A sweep over a full round of seeds (`plan::ROUND`) fails if an entry never occurs, so that fixed failures get removed from the list.
+//! A sweep over a full round of seeds (`plan::ROUND`) fails if an entry never occurs, so that fixed
+//! failures get removed from the list.
 
 use super::promises::{Finding, Promise};
 
 pub(super) struct KnownFailure {
     pub(super) promise: Promise,
     pub(super) symptom: &'static str,
-    /// Features, caller behaviours or operator actions, of which at least one is involved in this failure.
+    /// Features, caller behaviours or operator actions, of which at least one is involved in this
+    /// failure.
     pub(super) with: &'static [&'static str],
     pub(super) what: &'static str,
 }

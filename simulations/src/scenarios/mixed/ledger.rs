@@ -1,4 +1,5 @@
-//! The record of everything that callers, endpoints and operators observed in a run. The invariants are checked against this record alone.
+//! The record of everything that callers, endpoints and operators observed in a run. The invariants
+//! are checked against this record alone.
 
 use super::{
     NODES,
@@ -39,7 +40,8 @@ pub(super) struct Ledger {
     pub(super) is_away: [bool; TEAMS.len()],
     /// Whether the first endpoint of each route fails its health probes.
     pub(super) fails_probes: bool,
-    /// The status with which all endpoints answer once the books are closed. Such requests are not recorded.
+    /// The status with which all endpoints answer once the books are closed. Such requests are not
+    /// recorded.
     pub(super) fixed_status: Option<u16>,
     /// The last MCP session that has begun for each path.
     pub(super) mcp_sessions: BTreeMap<String, String>,
@@ -66,7 +68,8 @@ pub(super) struct Ledger {
     pub(super) spans: Vec<Span>,
     /// The violations that were detected during the run rather than by the checks afterwards.
     pub(super) findings: Vec<Finding>,
-    /// The request count in the final usage report. `None` if the report says that it is incomplete.
+    /// The request count in the final usage report. `None` if the report says that it is
+    /// incomplete.
     pub(super) usage: Option<u64>,
     pub(super) messages_kept: Option<u64>,
 }
@@ -95,9 +98,11 @@ pub(super) struct Arrival {
 
 pub(super) struct DataChange {
     pub(super) at: Duration,
-    /// The index in `Ledger::arrivals` of the write request that changed the data. `None` if an operator changed it.
+    /// The index in `Ledger::arrivals` of the write request that changed the data. `None` if an
+    /// operator changed it.
     pub(super) arrival: Option<usize>,
-    /// When the operator's purge was answered, and the nodes that the answer did not name as missing.
+    /// When the operator's purge was answered, and the nodes that the answer did not name as
+    /// missing.
     pub(super) purged: Option<(Duration, Vec<usize>)>,
 }
 
@@ -128,7 +133,8 @@ pub(super) enum SpanKind {
         node: usize,
         is_killed: bool,
     },
-    /// A period in which all nodes know that the first endpoint of this route is drained or unhealthy.
+    /// A period in which all nodes know that the first endpoint of this route is drained or
+    /// unhealthy.
     KnownDown {
         team: usize,
         slot: usize,
@@ -137,7 +143,8 @@ pub(super) enum SpanKind {
     Unwritten {
         node: usize,
     },
-    /// A period in which the team's endpoints are down, or the team has made a mistake or lost its secret.
+    /// A period in which the team's endpoints are down, or the team has made a mistake or lost its
+    /// secret.
     Trouble {
         team: usize,
     },
@@ -177,7 +184,8 @@ impl Ledger {
         self.keys.iter().rposition(|key| key.who == who)
     }
 
-    /// Records the start of a request, and fills in its number, its credential and the browser's cached response. Returns the number.
+    /// Records the start of a request, and fills in its number, its credential and the browser's
+    /// cached response. Returns the number.
     pub(super) fn begin_call(&mut self, mut call: Call) -> usize {
         let number = self.calls.len();
         (call.case, call.sent) = (call.case.min(number), shim::elapsed());
@@ -315,14 +323,16 @@ impl Ledger {
             .map(|window| &*window.document)
     }
 
-    /// Returns the route that matches a request in each configuration document that may have served it.
+    /// Returns the route that matches a request in each configuration document that may have served
+    /// it.
     pub(super) fn routes_for(&self, call: &Call) -> Vec<Option<&Route>> {
         self.documents_for(call)
             .map(|document| document.route_for(call))
             .collect()
     }
 
-    /// Returns whether the node may accept the request's API key or session, and whether it must, given the time of any revocation.
+    /// Returns whether the node may accept the request's API key or session, and whether it must,
+    /// given the time of any revocation.
     pub(super) fn key_validity(&self, call: &Call) -> (bool, bool) {
         match call.key.and_then(|key| self.keys[key].revoked) {
             Some((asked, due)) => (
@@ -347,7 +357,8 @@ impl Ledger {
         self.spans[span].until = shim::elapsed();
     }
 
-    /// Whether a recorded period whose kind satisfies `is_meant` overlaps the time from `from` to `until`.
+    /// Whether a recorded period whose kind satisfies `is_meant` overlaps the time from `from` to
+    /// `until`.
     pub(super) fn had(
         &self,
         from: Duration,
@@ -390,7 +401,8 @@ impl Ledger {
             .collect()
     }
 
-    /// Records a violation at the current time. The features of all routes are listed as possibly involved.
+    /// Records a violation at the current time. The features of all routes are listed as possibly
+    /// involved.
     pub(super) fn note(&mut self, promise: Promise, symptom: &'static str, evidence: String) {
         let now = shim::elapsed();
         let involved = self

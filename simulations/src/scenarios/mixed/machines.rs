@@ -1,4 +1,5 @@
-//! The hosts of the nodes, as operators reach them: their files, their processes, and their admin API.
+//! The hosts of the nodes, as operators reach them: their files, their processes, and their admin
+//! API.
 
 use super::{
     NODES,
@@ -30,7 +31,8 @@ const PATIENCE: Duration = Duration::from_secs(40);
 
 const LOOK: Duration = Duration::from_millis(20);
 
-/// A request to start or kill a node's process, which only the simulation's main loop can carry out.
+/// A request to start or kill a node's process, which only the simulation's main loop can carry
+/// out.
 #[derive(Clone, Copy)]
 pub(super) enum ProcessOrder {
     Start(usize),
@@ -167,7 +169,8 @@ impl Machines {
             .expect("the file was written");
     }
 
-    /// Writes the node's configuration file, which includes the teams' routes unless the cluster stores them as documents.
+    /// Writes the node's configuration file, which includes the teams' routes unless the cluster
+    /// stores them as documents.
     pub(super) fn write_own_file(&self, node: usize, documents: &[Document]) {
         let own = texts::own_sections(
             &self.cluster_plan,
@@ -234,7 +237,8 @@ impl Machines {
         }
     }
 
-    /// Overwrites a part of the last file with waiting messages of a queue, or empties or deletes it.
+    /// Overwrites a part of the last file with waiting messages of a queue, or empties or deletes
+    /// it.
     pub(super) fn damage(&self, node: usize, queue: &str, rng: &mut SeededRng) {
         let world = &self.hosts[node].world;
         let stem = Path::new(STATE).join(format!("queues/{queue}.waiting"));
@@ -272,7 +276,8 @@ impl Machines {
         self.hosts[node].world.surviving_files(None)
     }
 
-    /// Replaces a stopped node's state directory with that of `disk`, a copy taken at the time `copied`.
+    /// Replaces a stopped node's state directory with that of `disk`, a copy taken at the time
+    /// `copied`.
     pub(super) fn replace_disk(&self, node: usize, disk: DiskFiles, copied: Duration) {
         self.read_access_log(node);
         self.hosts[node]
@@ -321,7 +326,8 @@ impl Machines {
         self.orders.borrow_mut().push(ProcessOrder::Start(node));
     }
 
-    /// Polls the node's readiness like a load balancer, and then lets callers use it. Returns false if it does not become ready.
+    /// Polls the node's readiness like a load balancer, and then lets callers use it. Returns false
+    /// if it does not become ready.
     pub(super) async fn until_ready(&self, node: usize) -> bool {
         let is_ready = async || {
             let mut listener =
@@ -333,7 +339,8 @@ impl Machines {
                 .await
                 .ok()
                 .filter(|(status, _)| *status == 200)?;
-            // A new node waits for the API keys because it has a join token. With `--insecure-dev` it has none, so this waits in its place.
+            // A new node waits for the API keys because it has a join token. With `--insecure-dev`
+            // it has none, so this waits in its place.
             let keys = self.ledger.lock().keys.len();
             if !self.plan.has_documents && keys > 0 {
                 let listed = self
@@ -378,10 +385,11 @@ impl Machines {
         true
     }
 
-    /// Stops a node's process: kills it, or shuts it down gracefully after the load balancer has taken the node out.
+    /// Stops a node's process: kills it, or shuts it down gracefully after the load balancer has
+    /// taken the node out.
     ///
-    /// A node is killed at most twice. After a third unclean end within ten minutes it rightly starts with an earlier configuration, which
-    /// the scenario `crashing-change` checks.
+    /// A node is killed at most twice. After a third unclean end within ten minutes it rightly
+    /// starts with an earlier configuration, which the scenario `crashing-change` checks.
     pub(super) async fn stop(&mut self, node: usize, is_killed: bool) {
         let kills = self
             .ledger

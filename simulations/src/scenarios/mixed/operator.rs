@@ -1,7 +1,9 @@
-//! The simulated operators. They set up the cluster, carry out the planned steps in order, and fetch usage and queue counts at the end.
+//! The simulated operators. They set up the cluster, carry out the planned steps in order, and
+//! fetch usage and queue counts at the end.
 //!
-//! This file has the code that the steps share. `changes`, `folders` and `refusals` change the configuration, `accidents` disrupts nodes,
-//! `outages` endpoints, `bans` bans a caller, `logins` signs browsers in and out, and `inspection` has the read-only steps.
+//! This file has the code that the steps share. `changes`, `folders` and `refusals` change the
+//! configuration, `accidents` disrupts nodes, `outages` endpoints, `bans` bans a caller, `logins`
+//! signs browsers in and out, and `inspection` has the read-only steps.
 
 mod accidents;
 mod bans;
@@ -175,14 +177,16 @@ impl Operator {
         self.ledger.lock().current[team].clone()
     }
 
-    /// The node at which operators work: during a cut the one that is cut off, and otherwise any that runs.
+    /// The node at which operators work: during a cut the one that is cut off, and otherwise any
+    /// that runs.
     fn some_node(&mut self) -> usize {
         let running: Vec<usize> = self.machines.running.iter().copied().collect();
         self.cut_off.unwrap_or_else(|| *self.rng.pick(&running))
     }
 
-    /// Returns the nodes on which an admin command must be in effect from now on: all but those that `reply` lists as missing. Nodes that
-    /// are down are included, because they must catch up with their peers before they become ready.
+    /// Returns the nodes on which an admin command must be in effect from now on: all but those
+    /// that `reply` lists as missing. Nodes that are down are included, because they must catch up
+    /// with their peers before they become ready.
     fn confirming(&self, reply: &Reply) -> Vec<usize> {
         (0..NODES.len())
             .filter(|node| !reply.misses(*node) || !self.machines.running.contains(node))
@@ -221,8 +225,9 @@ impl Operator {
         .await;
     }
 
-    /// Sends requests that show whether a node is up to date: for the versions of its configuration documents, with a key or session that
-    /// may be revoked, without credentials, and in excess of the quotas.
+    /// Sends requests that show whether a node is up to date: for the versions of its configuration
+    /// documents, with a key or session that may be revoked, without credentials, and in excess of
+    /// the quotas.
     async fn probe(&self, node: usize) {
         let mut calls = Vec::new();
         for team in 0..TEAMS.len() {

@@ -1,6 +1,8 @@
-//! Generates the plan of a run from its seed: nodes, routes with their features, caller behaviours (habits), and operator actions.
+//! Generates the plan of a run from its seed: nodes, routes with their features, caller behaviours
+//! (habits), and operator actions.
 //!
-//! The whole plan is generated before any element is left out, so that leaving out one element does not change the others.
+//! The whole plan is generated before any element is left out, so that leaving out one element does
+//! not change the others.
 
 use super::{
     calls::{HABITS, HIDDEN_PATHS, LOCKS, SESSIONS},
@@ -34,10 +36,12 @@ pub(super) const ACTIONS: [&str; 20] = [
     "rotate",
 ];
 
-/// The name of the last action of each run, in which a viewer reads every admin API path and compares draft configurations.
+/// The name of the last action of each run, in which a viewer reads every admin API path and
+/// compares draft configurations.
 pub(super) const VIEW: &str = "view";
 
-/// The name of the first action of a run with fallbacks or MCP sessions, which takes endpoints out of rotation.
+/// The name of the first action of a run with fallbacks or MCP sessions, which takes endpoints out
+/// of rotation.
 pub(super) const TAKE_OUT: &str = "take-out";
 
 /// The number of consecutive seeds that together cover every pair of features about equally often.
@@ -106,7 +110,8 @@ impl Plan {
         plan
     }
 
-    /// Returns the run's `[defaults]`. Locks are used only with documents: in a plain file, a route's `deny` would replace the locked one.
+    /// Returns the run's `[defaults]`. Locks are used only with documents: in a plain file, a
+    /// route's `deny` would replace the locked one.
     pub(super) fn defaults(&self) -> Defaults {
         Defaults {
             has_rule: self.habits.contains(HIDDEN_PATHS),
@@ -114,7 +119,8 @@ impl Plan {
         }
     }
 
-    /// Removes the excluded elements, such as steps and routes, from the plan. Returns how many elements the plan had before.
+    /// Removes the excluded elements, such as steps and routes, from the plan. Returns how many
+    /// elements the plan had before.
     fn leave_out(&mut self, mut elements: Elements<'_>) -> usize {
         self.steps.retain(|_| elements.keeps_next());
         self.habits.retain(|_| elements.keeps_next());
@@ -173,7 +179,8 @@ impl Plan {
     }
 }
 
-/// Chooses a run's features one by one, preferring those that earlier seeds of the round have combined least often with the chosen ones.
+/// Chooses a run's features one by one, preferring those that earlier seeds of the round have
+/// combined least often with the chosen ones.
 fn features_of(seed: u64) -> Names {
     let mut rng = SeededRng::of(seed.saturating_sub(1) / ROUND, "features");
     let mut met = vec![[0_u32; FEATURES.len()]; FEATURES.len()];
@@ -201,7 +208,8 @@ fn features_of(seed: u64) -> Names {
     chosen.into_iter().map(|one| FEATURES[one].name).collect()
 }
 
-/// Generates each team's initial document. It always has the catch-all route, and each narrower route in three runs out of four.
+/// Generates each team's initial document. It always has the catch-all route, and each narrower
+/// route in three runs out of four.
 fn draw_documents(rng: &mut SeededRng, features: &Names) -> Vec<Document> {
     let document = |team| {
         let routes = std::array::from_fn(|slot| {
@@ -222,11 +230,13 @@ fn draw_documents(rng: &mut SeededRng, features: &Names) -> Vec<Document> {
 pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features: &Names) -> Route {
     let mut order: Vec<(u64, &str)> = features.iter().map(|name| (rng.draw(), *name)).collect();
     order.sort_unstable();
-    // Only the widest route has paths of files, and most features that come before `files.only` rule it out.
+    // Only the widest route has paths of files, and most features that come before `files.only`
+    // rule it out.
     if team == 0 && slot == 0 {
         order.sort_by_key(|(_, name)| *name != "files.only");
     }
-    // Any feature of a service that comes before these two rules them out, so they would seldom meet the others.
+    // Any feature of a service that comes before these two rules them out, so they would seldom
+    // meet the others.
     if team == 1 && slot == SLOTS.len() - 1 {
         order.sort_by_key(|(_, name)| !["redirect", "respond"].contains(name));
     }

@@ -1,4 +1,5 @@
-//! The guarantees (promises) that must hold for all features. They are checked against the run's record, without any of the product's code.
+//! The guarantees (promises) that must hold for all features. They are checked against the run's
+//! record, without any of the product's code.
 //!
 //! Where the manual limits a guarantee, for example by a delay, a constant here holds that limit.
 
@@ -94,7 +95,8 @@ pub(super) struct Finding {
     pub(super) promise: Promise,
     /// A short description of how the guarantee was violated.
     pub(super) symptom: &'static str,
-    /// The features, caller behaviours and operator actions that may have contributed to the violation.
+    /// The features, caller behaviours and operator actions that may have contributed to the
+    /// violation.
     pub(super) involved: Names,
     pub(super) at: Duration,
     pub(super) evidence: String,
@@ -178,8 +180,8 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
     found
 }
 
-/// Returns the caller requests that may have caused a request at an endpoint: the original and its repetitions. A read request that went
-/// through a queue is matched by its message id.
+/// Returns the caller requests that may have caused a request at an endpoint: the original and its
+/// repetitions. A read request that went through a queue is matched by its message id.
 fn calls_of<'l>(ledger: &'l Ledger, arrival: &Arrival) -> Vec<&'l Call> {
     let case = arrival
         .header("x-case")
@@ -253,7 +255,8 @@ fn access(ledger: &Ledger, call: &Call) -> Option<Finding> {
     })
 }
 
-/// Checks that no node serves the banned host `street` without a valid credential, once the node has been ready for a second.
+/// Checks that no node serves the banned host `street` without a valid credential, once the node
+/// has been ready for a second.
 fn banned(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let is_banned =
         |at: Duration| ledger.had(at, at, |kind| kind == SpanKind::Ban { is_sure: true });
@@ -288,7 +291,8 @@ fn reaches_endpoint(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
     ))
 }
 
-/// Checks that a change without `allow_open` lets no anonymous request reach a service if a protected route refused that request before.
+/// Checks that a change without `allow_open` lets no anonymous request reach a service if a
+/// protected route refused that request before.
 fn opened(ledger: &Ledger, at: Duration, before: &Document, after: &Document) -> Option<Finding> {
     let aimed = (0..SLOTS.len()).map(|slot| Call {
         who: Who::Nobody,
@@ -346,7 +350,8 @@ fn opened(ledger: &Ledger, at: Duration, before: &Document, after: &Document) ->
     })
 }
 
-/// Checks that a response contains no secret. A secret file that the configuration does not use may be served like any static file.
+/// Checks that a response contains no secret. A secret file that the configuration does not use may
+/// be served like any static file.
 fn secrets(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let found = ledger.secret_in(&call.answer.as_ref()?.text)?;
     let is_unread = |document: &Document| {
@@ -363,7 +368,8 @@ fn secrets(ledger: &Ledger, call: &Call) -> Option<Finding> {
     })
 }
 
-/// Checks that only browsers receive a session cookie. If a browser receives another user's session, its later requests reveal that.
+/// Checks that only browsers receive a session cookie. If a browser receives another user's
+/// session, its later requests reveal that.
 fn session_of_another(ledger: &Ledger, call: &Call) -> Option<Finding> {
     (call.answer.as_ref()?.session.is_some() && !call.is_of_browser()).then(|| {
         Finding::of(
@@ -402,7 +408,8 @@ fn is_in_trouble(ledger: &Ledger, call: &Call) -> bool {
     )
 }
 
-/// Checks that a node serves the document version that the cluster has confirmed, unless the team has lost its secret.
+/// Checks that a node serves the document version that the cluster has confirmed, unless the team
+/// has lost its secret.
 fn stamp(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let stamp = call
         .answer
@@ -432,8 +439,8 @@ fn stamp(ledger: &Ledger, call: &Call) -> Option<Finding> {
     ))
 }
 
-/// Checks that a request is neither denied nor fails if every configuration that may be active admits it, unless a fault of its own team or
-/// node explains the failure.
+/// Checks that a request is neither denied nor fails if every configuration that may be active
+/// admits it, unless a fault of its own team or node explains the failure.
 fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let admits = |route: Option<&Route>| {
         route.is_some_and(|route| route.admits(call, ledger.key_validity(call).1))

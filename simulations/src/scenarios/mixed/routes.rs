@@ -1,4 +1,5 @@
-//! A model of a team's routes and of how they handle a request. It follows the manual, and uses none of the product's code.
+//! A model of a team's routes and of how they handle a request. It follows the manual, and uses
+//! none of the product's code.
 
 use super::{
     calls::{Call, GRPC, Place, Who},
@@ -7,7 +8,8 @@ use super::{
 
 pub(super) const TEAMS: [&str; 2] = ["orders", "billing"];
 
-/// The path patterns of a team's routes, after the team's name. Each matches a subset of the patterns before it.
+/// The path patterns of a team's routes, after the team's name. Each matches a subset of the
+/// patterns before it.
 pub(super) const SLOTS: [&str; 3] = ["/**", "/items/{id}", "/items/1"];
 
 /// One version of a team's part of the configuration.
@@ -27,7 +29,8 @@ pub(super) struct Document {
 pub(super) struct Route {
     pub(super) features: Names,
     pub(super) site: Site,
-    /// The route's id. Like the queue name below, it is used only if one of the route's features needs it.
+    /// The route's id. Like the queue name below, it is used only if one of the route's features
+    /// needs it.
     pub(super) id: String,
     pub(super) queue: String,
 }
@@ -65,8 +68,8 @@ impl Role {
 }
 
 impl Document {
-    /// Returns the route that handles a request. A `transparent` route does not if the path without its `;` parameters, as an endpoint may
-    /// read it, belongs to another route.
+    /// Returns the route that handles a request. A `transparent` route does not if the path without
+    /// its `;` parameters, as an endpoint may read it, belongs to another route.
     pub(super) fn route_for(&self, call: &Call) -> Option<&Route> {
         let route = self.matching(call)?;
         let is_transparent = route.has("transparent") && route.has_service() && !route.has_queue();
@@ -115,8 +118,8 @@ impl Route {
         self.features.contains(feature)
     }
 
-    /// Whether the service of this endpoint has a feature. The route's other services have those that its first service lacks, so that
-    /// it shows when a setting is read from the wrong one.
+    /// Whether the service of this endpoint has a feature. The route's other services have those
+    /// that its first service lacks, so that it shows when a setting is read from the wrong one.
     pub(super) fn has_at(&self, role: Role, feature: &str) -> bool {
         match (role, feature) {
             (Role::First | Role::Replica, _) => self.has(feature),
@@ -140,7 +143,8 @@ impl Route {
         has_any(&self.features, ENQUEUE)
     }
 
-    /// Whether the route is protected for this request, as the manual defines it: it needs credentials, or admits only the host `office`.
+    /// Whether the route is protected for this request, as the manual defines it: it needs
+    /// credentials, or admits only the host `office`.
     pub(super) fn protects(&self, call: &Call) -> bool {
         has_any(&self.features, AUTH) || self.needs_office(call) || self.guards_operation(call)
     }
@@ -178,8 +182,9 @@ impl Route {
         self.has("operations") && self.is_get_item(call)
     }
 
-    /// Whether the request matches the OpenAPI operation that gets an item. A service's OpenAPI document describes requests as the service
-    /// receives them, after the route has changed their method.
+    /// Whether the request matches the OpenAPI operation that gets an item. A service's OpenAPI
+    /// document describes requests as the service receives them, after the route has changed their
+    /// method.
     fn is_get_item(&self, call: &Call) -> bool {
         let is_get = match self.has("openapi") {
             true => !call.is_write(),
@@ -200,7 +205,8 @@ impl Route {
         path.contains("/hidden/1")
     }
 
-    /// Whether the route refuses the request's `Origin`. For a caller without a credential, an MCP route admits only those of its `cors`.
+    /// Whether the route refuses the request's `Origin`. For a caller without a credential, an MCP
+    /// route admits only those of its `cors`.
     fn refuses_origin(&self, call: &Call) -> bool {
         let is_unknown =
             call.is_foreign && call.is_write() || call.is_of_app() && !self.has("cors");
@@ -210,7 +216,8 @@ impl Route {
             && !(self.has("auth.optional") && call.who != Who::Nobody && !call.is_of_browser())
     }
 
-    /// Whether the caller may pass. `is_key_valid` counts only for callers with an API key or a session.
+    /// Whether the caller may pass. `is_key_valid` counts only for callers with an API key or a
+    /// session.
     pub(super) fn admits(&self, call: &Call, is_key_valid: bool) -> bool {
         let is_token = matches!(call.who, Who::Ann | Who::Jorg);
         let only_reads = !call.is_write() && !self.has("request.method.write");

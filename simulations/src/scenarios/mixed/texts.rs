@@ -27,10 +27,12 @@ pub(super) const SECRET_MARK: &str = "s3cr3t";
 
 pub(super) const SIGNING_FILE: &str = "/run/secrets/signing";
 
-/// The number of requests that a team's weekly quota allows. Only requests with `Call::is_shopper` count against it.
+/// The number of requests that a team's weekly quota allows. Only requests with `Call::is_shopper`
+/// count against it.
 pub(super) const QUOTA: usize = 6;
 
-/// The query string that makes a request to `/TEAM/stamp` count towards a ban. `STRIKES` such requests trigger the ban.
+/// The query string that makes a request to `/TEAM/stamp` count towards a ban. `STRIKES` such
+/// requests trigger the ban.
 pub(super) const STRIKE: &str = "strike=1";
 pub(super) const STRIKES: usize = 5;
 
@@ -109,8 +111,8 @@ pub(super) struct Defaults {
     pub(super) has_locks: bool,
 }
 
-/// Returns the main configuration document: the defaults, the auth providers, the ban rule, and a route that keeps the login pages
-/// available whatever the teams configure.
+/// Returns the main configuration document: the defaults, the auth providers, the ban rule, and a
+/// route that keeps the login pages available whatever the teams configure.
 pub(super) fn main_document(defaults: Defaults) -> String {
     let rule = if defaults.has_rule {
         "require = \"!url_path.contains('/hidden/1')\"\n"
@@ -158,7 +160,8 @@ fn partner_sections() -> String {
     )
 }
 
-/// The routes that the last steps add: one on which the caller chooses path and service, and one for client certificates.
+/// The routes that the last steps add: one on which the caller chooses path and service, and one
+/// for client certificates.
 pub(super) fn late_routes() -> String {
     let issuer = issuer::address();
     format!(
@@ -233,7 +236,8 @@ fn try_document_text(document: &Document) -> Result<String, String> {
         format!("[service.{team}-{name}]\nendpoints = ['http://{STORE}:1']\n{credentials}\n")
     };
     // Each document uses its two secrets, whatever its routes have.
-    // The quota is by the week, because a month begins with the run, and for a node whose clock is behind some seconds into it.
+    // The quota is by the week, because a month begins with the run, and for a node whose clock is
+    // behind some seconds into it.
     let mut whole = table(&format!(
         "{}{}[limit.{team}-quota]\nquota = '{QUOTA}/week'\nkey = 'header:x-shopper'\n\
          missing = 'skip'\n\
@@ -442,7 +446,8 @@ pub(super) fn whole_file(documents: &[Document], defaults: Defaults, own: &str) 
     format!("{whole}\n{own}")
 }
 
-/// Checks that the features are compatible on the route with index `slot`, by loading the configuration as `shoal check` does.
+/// Checks that the features are compatible on the route with index `slot`, by loading the
+/// configuration as `shoal check` does.
 pub(super) fn check(slot: usize, features: &Names) -> Result<(), String> {
     let mut document = Document {
         team: 0,
@@ -466,7 +471,8 @@ pub(super) fn check(slot: usize, features: &Names) -> Result<(), String> {
         .map_or(Ok(()), |problem| Err(problem.to_string()))
 }
 
-/// A mock configuration source. It provides the first team's public files, and a secret for every other file and environment variable.
+/// A mock configuration source. It provides the first team's public files, and a secret for every
+/// other file and environment variable.
 struct AnyNode;
 
 impl ConfigSource for AnyNode {

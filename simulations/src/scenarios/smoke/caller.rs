@@ -55,7 +55,8 @@ impl SmokeCaller {
         }
     }
 
-    /// Sends all requests. The last one is sent together with those of the other callers, and not before `calm`.
+    /// Sends all requests. The last one is sent together with those of the other callers, and not
+    /// before `calm`.
     pub(super) async fn ask(mut self, requests: u32, together: Arc<Barrier>, calm: Duration) {
         for number in 0..requests {
             let last = number + 1 == requests;

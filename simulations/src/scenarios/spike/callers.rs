@@ -1,5 +1,6 @@
-//! The callers of one service. Their requests come at random times, whatever has become of earlier ones: callers that wait for each
-//! response would slow down with the service, and hide its overload.
+//! The callers of one service. Their requests come at random times, whatever has become of earlier
+//! ones: callers that wait for each response would slow down with the service, and hide its
+//! overload.
 
 use super::{
     super::client::{connect, exchange, is_overload_refusal},

@@ -1,27 +1,30 @@
-//! Statistics of one service's requests around a load spike, and the invariants for a service with `overload`. A request is counted at the
-//! time when it was sent.
+//! Statistics of one service's requests around a load spike, and the invariants for a service with
+//! `overload`. A request is counted at the time when it was sent.
 
 use super::{CAPACITY, SETTLING, SpikeOutcome, SpikeRequest, SpikeTimes};
 use crate::invariants::Violation;
 use config::Importance;
 use std::{fmt, ops::Range, time::Duration};
 
-/// The resolution with which the recovery time after a spike is measured. The recovery must last at least `WELL_FOR`.
+/// The resolution with which the recovery time after a spike is measured. The recovery must last at
+/// least `WELL_FOR`.
 const STEP: Duration = Duration::from_millis(100);
 const WELL_FOR: Duration = Duration::from_secs(1);
 
-/// The shares of requests that were served in time. Requests that a limit has refused are not counted.
+/// The shares of requests that were served in time. Requests that a limit has refused are not
+/// counted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpikeFigures {
     /// The share of requests served in time before the spike. `None` if there were no requests.
     pub(crate) before: Option<f64>,
-    /// The requests served in time during the evaluated part of the spike, as a share of the service's capacity, or of all requests if
-    /// limits have let fewer through.
+    /// The requests served in time during the evaluated part of the spike, as a share of the
+    /// service's capacity, or of all requests if limits have let fewer through.
     pub(crate) used: f64,
-    /// The share of critical requests served in time during the evaluated part of the spike. `None` if there are no critical requests, or
-    /// no others to shed instead.
+    /// The share of critical requests served in time during the evaluated part of the spike. `None`
+    /// if there are no critical requests, or no others to shed instead.
     pub(crate) critical: Option<f64>,
-    /// The time from the end of the spike until 99 % of requests are served in time. `None` if that never happens.
+    /// The time from the end of the spike until 99 % of requests are served in time. `None` if that
+    /// never happens.
     pub(crate) well_after: Option<Duration>,
 }
 
@@ -108,7 +111,8 @@ fn share_in_time<'a>(asked: impl Iterator<Item = &'a SpikeRequest>) -> Option<f6
     (all > 0).then(|| f64::from(in_time) / f64::from(all))
 }
 
-/// Formats a share as a percentage. It is rounded down, so that a share that misses its threshold does not appear to meet it.
+/// Formats a share as a percentage. It is rounded down, so that a share that misses its threshold
+/// does not appear to meet it.
 pub(crate) fn percent(share: f64) -> String {
     format!("{} %", (share * 1_000.0).floor() / 10.0)
 }
@@ -138,8 +142,9 @@ mod tests {
     use super::*;
     use SpikeOutcome::{InTime, Lost, OverLimit, Refused};
 
-    /// A request each millisecond. The spike is from 1 s to 4 s, and is judged in its last second, where the first 100 requests are
-    /// critical, 300 more are in time and the others are refused. `changes` gives some milliseconds another outcome.
+    /// A request each millisecond. The spike is from 1 s to 4 s, and is judged in its last second,
+    /// where the first 100 requests are critical, 300 more are in time and the others are refused.
+    /// `changes` gives some milliseconds another outcome.
     fn figures(changes: &[(Range<u64>, SpikeOutcome)]) -> SpikeFigures {
         let request = |millis| {
             let usual = if (3_400..4_000).contains(&millis) {

@@ -1,4 +1,5 @@
-//! The fixture for timing tests: simulated nodes that share one configuration, an endpoint, and a test script that sends them requests.
+//! The fixture for timing tests: simulated nodes that share one configuration, an endpoint, and a
+//! test script that sends them requests.
 
 use crate::{
     history::History,
@@ -50,7 +51,8 @@ pub(super) struct Site {
     history: History,
 }
 
-/// Runs `script` against `nodes` nodes, which alternate between two regions. `rest` is configuration appended to their listener's table.
+/// Runs `script` against `nodes` nodes, which alternate between two regions. `rest` is
+/// configuration appended to their listener's table.
 pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + Send + 'static) {
     run_on_new_thread(1, move || {
         let latencies = Latencies {
@@ -193,7 +195,8 @@ impl Site {
         }
     }
 
-    /// Holds back all messages between a node and the others, which leaves their connections open and silent.
+    /// Holds back all messages between a node and the others, which leaves their connections open
+    /// and silent.
     pub(super) fn freeze(&self, node: usize) {
         for other in (0..self.machines.len()).filter(|other| *other != node) {
             turmoil::hold(NODES[node], NODES[other]);
@@ -279,7 +282,8 @@ async fn serve() -> turmoil::Result {
     std::future::pending().await
 }
 
-/// `/silent` gets no answer, `/late` one after 600 ms, and `/drip` eight bytes, one every 80 ms. Other paths get their body back.
+/// `/silent` gets no answer, `/late` one after 600 ms, and `/drip` eight bytes, one every 80 ms.
+/// Other paths get their body back.
 async fn answer(mut connection: Connection) -> io::Result<()> {
     loop {
         let (head, body) = connection.message().await?;

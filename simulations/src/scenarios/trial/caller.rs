@@ -25,7 +25,8 @@ use tokio::time::{sleep, timeout};
 /// A request that takes this long will not be answered.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Seconds after which a caller closes an idle connection. Nodes close idle connections, too, possibly while a request is on its way.
+/// Seconds after which a caller closes an idle connection. Nodes close idle connections, too,
+/// possibly while a request is on its way.
 const HOLDS: f64 = 30.0;
 
 /// One request and its result.
@@ -38,7 +39,8 @@ pub(super) struct TrialRequest {
     pub(super) ended: Duration,
     /// `None` without a complete response.
     pub(super) status: Option<u16>,
-    /// Whether the node has shed the request to protect an overloaded service, which happens before limits are checked.
+    /// Whether the node has shed the request to protect an overloaded service, which happens before
+    /// limits are checked.
     pub(super) is_shed: bool,
     /// Whether the status is the one that the route itself sets.
     expected: bool,
@@ -52,7 +54,8 @@ impl TrialRequest {
         !self.is_shed && self.status.is_some_and(|status| status != 429)
     }
 
-    /// Requests match their routes, so 404, 405 and 421 are failures, and so is 429 without a limit.
+    /// Requests match their routes, so 404, 405 and 421 are failures, and so is 429 without a
+    /// limit.
     pub(super) fn is_failed(&self) -> bool {
         let failed = |status| {
             status >= 500 || matches!(status, 404 | 405 | 421) || status == 429 && !self.limited
@@ -70,7 +73,8 @@ pub(super) struct TrialNode {
     pub(super) up: Arc<AtomicBool>,
 }
 
-/// Several callers share the rate of one kind of request, so that a slow response does not delay all of them.
+/// Several callers share the rate of one kind of request, so that a slow response does not delay
+/// all of them.
 pub(super) struct TrialCaller {
     pub(super) script: Arc<TrialScript>,
     pub(super) flow: usize,
@@ -79,7 +83,8 @@ pub(super) struct TrialCaller {
     pub(super) nodes: Vec<TrialNode>,
     /// Requests per second.
     pub(super) rate: f64,
-    /// Draws the pauses between requests. With equal pauses one caller could always get the first token, or never.
+    /// Draws the pauses between requests. With equal pauses one caller could always get the first
+    /// token, or never.
     pub(super) rng: SeededRng,
     pub(super) asked: Arc<Mutex<Vec<TrialRequest>>>,
     pub(super) trace: Trace,

@@ -14,12 +14,13 @@ use std::{fmt, net::SocketAddr, sync::Arc};
 /// The value of everything that callers may choose, so that all of them share one bucket.
 pub(super) const VALUE: &str = "one";
 
-/// Requests per second over all regions: for a route without limits, and at most for one with limits.
+/// Requests per second over all regions: for a route without limits, and at most for one with
+/// limits.
 const UNLIMITED: f64 = 2.0;
 const MOST: f64 = 200.0;
 
-/// Demand over all regions as a multiple of the limit, and the least demand in requests per second. With less, a far
-/// too generous small limit would go unnoticed.
+/// Demand over all regions as a multiple of the limit, and the least demand in requests per second.
+/// With less, a far too generous small limit would go unnoticed.
 const TIMES: f64 = 2.0;
 const LEAST: f64 = 5.0;
 
@@ -41,7 +42,8 @@ pub(super) struct RequestFlow {
     pub(super) cost: u64,
     /// The buckets of enforced limits that the request takes tokens from.
     pub(super) buckets: Vec<Bucket>,
-    /// Whether a limit on requests at once may refuse the request. No promise about rates holds for such a limit.
+    /// Whether a limit on requests at once may refuse the request. No promise about rates holds for
+    /// such a limit.
     pub(super) has_places: bool,
     /// Whether the only limit is counted by an external store.
     pub(super) stored: bool,

@@ -1,4 +1,5 @@
-//! Simulates Envoy's calls to the rate limit service. There is one kind of call for each limit that counts Envoy's descriptors.
+//! Simulates Envoy's calls to the rate limit service. There is one kind of call for each limit that
+//! counts Envoy's descriptors.
 
 use super::demand::{Bucket, RequestFlow, VALUE, demand_for};
 use bytes::Bytes;

@@ -1,4 +1,5 @@
-//! Simulated callers that trigger a ban rule with requests spread over all nodes, and measure how long it takes until every node bans them.
+//! Simulated callers that trigger a ban rule with requests spread over all nodes, and measure how
+//! long it takes until every node bans them.
 
 use super::{
     super::client::{connect, exchange},
@@ -51,7 +52,8 @@ pub(super) fn is_played(rule: &BanRule) -> bool {
     rule.key == BanKeyKind::ClientIp && rule.after.count <= STRIKES_MAX
 }
 
-/// Gives each rule a status of its own to count, and a route that answers with it. Simulated callers have no credentials to get wrong.
+/// Gives each rule a status of its own to count, and a route that answers with it. Simulated
+/// callers have no credentials to get wrong.
 pub(super) fn add_rules(main: &mut Table, rules: &[Arc<BanRule>]) {
     let route = |path: String, status: usize| {
         let text = format!(
@@ -83,7 +85,8 @@ pub(super) fn add_rules(main: &mut Table, rules: &[Arc<BanRule>]) {
         .for_each(|own| own.append(&mut routes));
 }
 
-/// Creates the callers for each ban rule: one that reaches its threshold, one that stays just below, and one on each side of the partition.
+/// Creates the callers for each ban rule: one that reaches its threshold, one that stays just
+/// below, and one on each side of the partition.
 pub(super) fn for_rules(
     rules: &[Arc<BanRule>],
     regions: &[(&str, Vec<SocketAddr>)],
@@ -123,7 +126,8 @@ pub(super) fn for_rules(
 }
 
 impl Guesser {
-    /// Sends the requests that count towards a ban, and measures when each node enforces it. `caller` selects a unique client address.
+    /// Sends the requests that count towards a ban, and measures when each node enforces it.
+    /// `caller` selects a unique client address.
     pub(super) async fn guess(self, caller: usize) {
         sleep(self.begins.saturating_sub(shim::elapsed())).await;
         let pause = self.rule.after.per.mul_f64(0.8).min(Duration::from_secs(8))
@@ -151,7 +155,8 @@ impl Guesser {
         *lock(&self.refused_after) = times;
     }
 
-    /// Describes whether and when the caller was banned, and returns whether that is the expected result.
+    /// Describes whether and when the caller was banned, and returns whether that is the expected
+    /// result.
     fn result(&self) -> (String, bool) {
         let times = lock(&self.refused_after);
         let has_reached = self.strikes >= self.rule.after.count;

@@ -18,7 +18,8 @@ const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The beginning of a TLS handshake of 512 bytes, which random bytes follow.
 const SHAKE: &[u8] = b"\x16\x03\x01\x02\0\x01\0\x01\xfc\x03\x03";
 
-/// Most bytes in one message, and the longest time in milliseconds that the connection then stays open.
+/// Most bytes in one message, and the longest time in milliseconds that the connection then stays
+/// open.
 const LENGTH_MAX: u64 = 4_096;
 const HOLD_MAX_MS: u64 = 5_000;
 

@@ -1,4 +1,5 @@
-//! A client that changes the header by which limits identify callers, so that each few requests need a new bucket.
+//! A client that changes the header by which limits identify callers, so that each few requests
+//! need a new bucket.
 
 use super::{
     super::client::{connect, exchange},
@@ -14,7 +15,8 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// Time between two values, and requests for each. The number is high enough that nodes report the key to each other.
+/// Time between two values, and requests for each. The number is high enough that nodes report the
+/// key to each other.
 const PAUSE: Duration = Duration::from_millis(20);
 const TIMES: u32 = 10;
 

@@ -1,5 +1,5 @@
-//! Draws a run as SVG: faults at the top, then one row for each node, then the admitted requests of each limit over time,
-//! or what each service has served in a spike.
+//! Draws a run as SVG: faults at the top, then one row for each node, then the admitted requests of
+//! each limit over time, or what each service has served in a spike.
 
 use super::{
     super::spike::{CAPACITY, SpikeOutcome},
@@ -23,7 +23,8 @@ const CHART: f64 = 120.0;
 /// Most faults that get a row.
 const FAULT_ROWS_MAX: usize = 12;
 
-/// Colours of the regions, or of the classes of importance, in order. They also differ in lightness.
+/// Colours of the regions, or of the classes of importance, in order. They also differ in
+/// lightness.
 const COLOURS: [&str; 5] = ["#1f5f8b", "#e08e45", "#4f9d69", "#9b5fa5", "#8a8a8a"];
 
 struct RunDrawing<'a> {
@@ -122,7 +123,8 @@ impl RunDrawing<'_> {
         y
     }
 
-    /// Draws a node's row: light while it sees all others alive, dark while it does not, empty while it is down. Failed requests are marks.
+    /// Draws a node's row: light while it sees all others alive, dark while it does not, empty
+    /// while it is down. Failed requests are marks.
     fn nodes(&mut self, mut y: f64) -> f64 {
         let run = self.run;
         // Longest time between two polls of a running node.
@@ -245,7 +247,8 @@ impl RunDrawing<'_> {
         bottom
     }
 
-    /// Draws the requests per second that were served in time, stacked by importance, with a line for the capacity.
+    /// Draws the requests per second that were served in time, stacked by importance, with a line
+    /// for the capacity.
     fn service(&mut self, service: &SpikedService, top: f64) -> f64 {
         let mut counts =
             vec![vec![0_u64; self.run.lasted.as_secs() as usize + 1]; Importance::COUNT];
@@ -280,7 +283,8 @@ impl RunDrawing<'_> {
         bottom
     }
 
-    /// Draws a bar for each `step` seconds, with a part for each list of `counts`. `highest` is the rate at the top of the chart.
+    /// Draws a bar for each `step` seconds, with a part for each list of `counts`. `highest` is the
+    /// rate at the top of the chart.
     fn stacks(&mut self, counts: &[Vec<u64>], step: u64, highest: f64, bottom: f64) {
         for at in 0..counts.first().map_or(0, Vec::len) {
             let mut y = bottom;

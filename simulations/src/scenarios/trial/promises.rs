@@ -91,7 +91,8 @@ pub(super) fn violations(run: &TrialRun) -> Vec<Violation> {
 /// How long a node takes to notice that an endpoint can be reached, or cannot.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long requests take to return to near endpoints, which must have been healthy for some time (`locality.hysteresis`).
+/// How long requests take to return to near endpoints, which must have been healthy for some time
+/// (`locality.hysteresis`).
 const RETURN_WITHIN: Duration = Duration::from_secs(45);
 
 /// The window over which admissions are counted.
@@ -108,8 +109,8 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
         {
             continue;
         }
-        // Requests that hang or take a detour look like a queue at the service. Without a fault no refusal has a cause, because endpoints
-        // answer at once.
+        // Requests that hang or take a detour look like a queue at the service. Without a fault no
+        // refusal has a cause, because endpoints answer at once.
         let delays = |fault: &Fault| {
             matches!(
                 fault.kind,
@@ -139,7 +140,8 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
         {
             continue;
         }
-        // Requests that moved to another region stay there for some time, and those in progress fail when that region is cut off.
+        // Requests that moved to another region stay there for some time, and those in progress
+        // fail when that region is cut off.
         let moved = plan.during(asked.at.saturating_sub(RETURN_WITHIN), asked.ended);
         let moved = moved
             .filter(|fault| fault.kind == FaultKind::Loss { region: here })
@@ -179,7 +181,8 @@ pub(super) fn admitted(run: &TrialRun) -> BTreeMap<&Bucket, Vec<(&TrialRequest, 
     admitted
 }
 
-/// Requests that were sent and answered within a window. `all` is ordered by the time of the request.
+/// Requests that were sent and answered within a window. `all` is ordered by the time of the
+/// request.
 fn inside<'a, 'b>(
     all: &'b [(&'a TrialRequest, u64)],
     from: Duration,
@@ -272,7 +275,8 @@ pub(super) fn bound(
     bound * limit_factor(run, limit, from, to)
 }
 
-/// The highest factor by which rates were changed in a window. Nodes read a new file within some seconds.
+/// The highest factor by which rates were changed in a window. Nodes read a new file within some
+/// seconds.
 fn limit_factor(run: &TrialRun, limit: &str, from: Duration, to: Duration) -> f64 {
     let Some(rate) = run.sim_config.scalable_rate(limit) else {
         return 1.0;
@@ -344,7 +348,8 @@ fn tokens_from_empty_bucket<'a>(
     given
 }
 
-/// Checks that limits admit enough requests. Skips buckets whose requests also have another limit, which might refuse them.
+/// Checks that limits admit enough requests. Skips buckets whose requests also have another limit,
+/// which might refuse them.
 fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
     let alone = |flow: &&RequestFlow| flow.buckets.len() == 1 && !flow.has_places;
     for flow in run.flows.iter().filter(alone) {
@@ -352,8 +357,8 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
         let Some(worst) = worst(run, &bucket.limit) else {
             continue;
         };
-        // With `strict`, the owner of the key decides, and its replies may be late. A small bucket overflows in random pauses
-        // between requests.
+        // With `strict`, the owner of the key decides, and its replies may be late. A small bucket
+        // overflows in random pauses between requests.
         let limit = &run.findings.limits[&*bucket.limit];
         let room = limit["burst"].as_f64().unwrap_or_default();
         if !limit["strict"].is_null()
@@ -396,7 +401,8 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
             let found = within(&through, from, to);
             let least =
                 tokens_from_empty_bucket(worst.connected, room, from, inside(&all, from, to));
-            // A request may reach a node that does not have the available token, and each node may have granted one just before the window.
+            // A request may reach a node that does not have the available token, and each node may
+            // have granted one just before the window.
             if (found as f64) < 0.9 * least - least.sqrt().max(run.script.plan.nodes.len() as f64) {
                 return Err(format!(
                     "{bucket} gave {found} from {from:?} to {to:?}, where an empty one would have \
@@ -426,7 +432,8 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
     Ok(())
 }
 
-/// The time within which a node reloads a changed file. Nodes check their files once per second, and once more after a change.
+/// The time within which a node reloads a changed file. Nodes check their files once per second,
+/// and once more after a change.
 const READ_WITHIN: Duration = Duration::from_millis(2_500);
 
 fn reloaded(run: &TrialRun) -> Result<(), String> {
@@ -466,7 +473,8 @@ fn reloaded(run: &TrialRun) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that nodes consult the external limit store. Only requests in its region count: elsewhere its reply may come after the timeout.
+/// Checks that nodes consult the external limit store. Only requests in its region count: elsewhere
+/// its reply may come after the timeout.
 fn store_is_asked(run: &TrialRun) -> Result<(), String> {
     let all: Vec<Duration> = run
         .asked
@@ -502,7 +510,8 @@ fn drains_are_fast(run: &TrialRun) -> Result<(), String> {
         .faults
         .iter()
         .filter(|fault| matches!(fault.kind, FaultKind::Restart { .. }));
-    // Drains in the order in which they ended: restarts first, then all nodes at the end of the run.
+    // Drains in the order in which they ended: restarts first, then all nodes at the end of the
+    // run.
     let mut left = run.left_within.iter();
     let calm = |fault: &Fault| {
         plan.during(

@@ -305,7 +305,8 @@ pub(crate) const SCENES: [Scene; 24] = [
     },
 ];
 
-/// In runs of several hours, callers send requests at the usual rate for this time after each change, and then at this fraction of it.
+/// In runs of several hours, callers send requests at the usual rate for this time after each
+/// change, and then at this fraction of it.
 const BUSY: Duration = Duration::from_secs(30);
 const SELDOM: f64 = 0.02;
 
@@ -474,7 +475,8 @@ impl TrialScript {
 /// Least time in seconds between two faults, in which the cluster has to recover.
 const REST: u64 = 25;
 
-/// Adds one random fault after the other until `until`, each up to `longest` seconds long and followed by a pause of up to `rest` seconds.
+/// Adds one random fault after the other until `until`, each up to `longest` seconds long and
+/// followed by a pause of up to `rest` seconds.
 fn soak(script: &mut TrialScript, until: u64, longest: u64, rest: u64) {
     let nodes = script.plan.nodes.len() as u64;
     let regions = script.plan.regions() as u64;

@@ -1,4 +1,5 @@
-//! The mock endpoints of one region. They answer every request, either at once or when the simulated service has capacity for it.
+//! The mock endpoints of one region. They answer every request, either at once or when the
+//! simulated service has capacity for it.
 
 use super::super::{client::AdminError, spike::ServicePlaces};
 use bytes::Bytes;

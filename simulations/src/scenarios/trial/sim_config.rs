@@ -1,7 +1,8 @@
 //! Turns an operator's configuration into the files of simulated nodes.
 //!
-//! Routes, services and limits stay as they are. Everything that depends on a real machine is replaced: addresses,
-//! certificates, and the other nodes. The real files are read once, before the simulation begins.
+//! Routes, services and limits stay as they are. Everything that depends on a real machine is
+//! replaced: addresses, certificates, and the other nodes. The real files are read once, before the
+//! simulation begins.
 
 use super::super::cluster::{PEER_PORT, SEEDS, loopback, plan::ClusterPlan};
 use super::super::spike::CALLERS_NETWORK;
@@ -43,7 +44,8 @@ pub(super) struct SimConfig {
     pub(super) environment: HashMap<String, String>,
     pub(super) gateway: GatewayConfig,
     pub(super) regions: Vec<String>,
-    /// The ban rules of the operator's configuration. Simulated nodes get them only in a scene that tests bans.
+    /// The ban rules of the operator's configuration. Simulated nodes get them only in a scene that
+    /// tests bans.
     pub(super) bans: Vec<Arc<BanRule>>,
 }
 
@@ -225,7 +227,8 @@ impl SimConfig {
             Table::from_iter([("to".to_owned(), "off".into())]).into(),
         )]);
         main.insert("telemetry".into(), silent.into());
-        // The default burst follows from the rate. Scenes change rates, which must not change the burst.
+        // The default burst follows from the rate. Scenes change rates, which must not change the
+        // burst.
         for limit in &written.limits {
             let table = main
                 .get_mut("limit")
@@ -383,7 +386,8 @@ impl SimConfig {
         (stay, leave)
     }
 
-    /// The host names of endpoints and stores with their simulated addresses, before or after a move.
+    /// The host names of endpoints and stores with their simulated addresses, before or after a
+    /// move.
     pub(super) fn names(&self, moved: bool) -> BTreeMap<String, IpAddr> {
         let hosts = self
             .gateway
@@ -409,7 +413,8 @@ impl SimConfig {
             .collect()
     }
 
-    /// Each endpoint with the region whose host stands for it. An endpoint without a region is assumed to be in the caller's region.
+    /// Each endpoint with the region whose host stands for it. An endpoint without a region is
+    /// assumed to be in the caller's region.
     fn endpoints(
         &self,
         region: usize,
@@ -439,7 +444,8 @@ impl SimConfig {
             .collect()
     }
 
-    /// Maps the configured addresses of endpoints and stores to simulated hosts. `hosts` has the host of each region's endpoints.
+    /// Maps the configured addresses of endpoints and stores to simulated hosts. `hosts` has the
+    /// host of each region's endpoints.
     pub(super) fn replacements(
         &self,
         region: usize,
@@ -482,7 +488,8 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
         for key in ["proxy_protocol", "redirect", "http"] {
             listener.remove(key);
         }
-        // Envoy's service needs certificates off loopback. A simulated node takes this address for all of its own.
+        // Envoy's service needs certificates off loopback. A simulated node takes this address for
+        // all of its own.
         let is_for_envoy = listener
             .get("serve")
             .and_then(Value::as_array)
@@ -519,7 +526,8 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
     }
 }
 
-/// Removes the settings for bodies, because simulated callers and endpoints send nothing that would fit a schema or a template.
+/// Removes the settings for bodies, because simulated callers and endpoints send nothing that would
+/// fit a schema or a template.
 fn remove_body_settings(table: &mut Table) {
     fn remove_from(table: &mut Table) {
         table.retain(|key, _| !matches!(key, "openapi" | "operations" | "validate"));
@@ -552,8 +560,8 @@ fn remove_body_settings(table: &mut Table) {
         .for_each(remove_from);
 }
 
-/// Removes conditions, ban rules and processors. Simulated callers meet no conditions and exceed limits on purpose, and no simulated
-/// service is a processor.
+/// Removes conditions, ban rules and processors. Simulated callers meet no conditions and exceed
+/// limits on purpose, and no simulated service is a processor.
 fn remove_rules(table: &mut Table) {
     let remove_from =
         |table: &mut Table| table.retain(|key, _| !matches!(key, "require" | "when" | "process"));
@@ -573,7 +581,8 @@ fn remove_rules(table: &mut Table) {
         .for_each(remove_from);
 }
 
-/// Makes routes with `enqueue` forward directly to their queue's service, because the invariants are about the responses of endpoints.
+/// Makes routes with `enqueue` forward directly to their queue's service, because the invariants
+/// are about the responses of endpoints.
 fn remove_queues(table: &mut Table, written: &GatewayConfig) {
     table.remove("queue");
     for route in table

@@ -1,4 +1,5 @@
-//! The scene `spike`: chooses which services of a configuration get a load spike, and writes the report for each.
+//! The scene `spike`: chooses which services of a configuration get a load spike, and writes the
+//! report for each.
 //!
 //! All callers are in the first region, because each region decides about overload for itself.
 
@@ -28,7 +29,8 @@ pub(super) const TIMES: SpikeTimes = SpikeTimes {
     last: Duration::from_secs(38),
 };
 
-/// So many callers share the requests, so that limits for each caller let a spike through, as they would in production.
+/// So many callers share the requests, so that limits for each caller let a spike through, as they
+/// would in production.
 pub(super) const CALLERS: u32 = 1_000;
 
 /// Most services that get a spike. Each adds about 15,000 requests to the run.
@@ -94,7 +96,8 @@ impl SpikedService {
         SpikeFigures::of(&self.asked(), &TIMES, TIMES.begins + SETTLING)
     }
 
-    /// Returns why the overload invariants do not apply to this service as configured, or `None` if they apply.
+    /// Returns why the overload invariants do not apply to this service as configured, or `None` if
+    /// they apply.
     fn why_not_judged(&self) -> Option<String> {
         let name = &self.name;
         match self.policy {

@@ -1,4 +1,5 @@
-//! An external store for limits that speaks the Redis protocol. Instead of running the nodes' Lua script it does the same in Rust.
+//! An external store for limits that speaks the Redis protocol. Instead of running the nodes' Lua
+//! script it does the same in Rust.
 
 use super::super::client::AdminError;
 use crate::shim;
@@ -21,7 +22,8 @@ type StoreBuckets = Arc<Mutex<HashMap<Vec<u8>, f64>>>;
 /// When the store was asked to decide, and by which address.
 pub(super) type StoreDecisions = Arc<Mutex<Vec<(Duration, IpAddr)>>>;
 
-/// Runs the mock Redis server. Its token buckets are lost when it restarts, but the log `asked` is kept.
+/// Runs the mock Redis server. Its token buckets are lost when it restarts, but the log `asked` is
+/// kept.
 pub(super) async fn serve(asked: StoreDecisions) -> Result<(), AdminError> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STORE)).await?;
     let buckets = StoreBuckets::default();
@@ -57,7 +59,8 @@ async fn serve_connection(
     Ok(())
 }
 
-/// The words of the first command (a RESP array of strings), and its length in bytes; `None` while it is incomplete.
+/// The words of the first command (a RESP array of strings), and its length in bytes; `None` while
+/// it is incomplete.
 fn command(received: &[u8]) -> Option<(Vec<Vec<u8>>, usize)> {
     let mut at = 0;
     let number = |sign: u8, at: &mut usize| {
@@ -93,8 +96,9 @@ fn answer(words: &[Vec<u8>], buckets: &StoreBuckets) -> Vec<u8> {
     }
 }
 
-/// The same as the Lua script in `node/data_plane/src/outbound/redis.rs`. The arguments are the number of keys, the keys, and for each key
-/// the interval between tokens, the greatest debt, the cost, and whether the limit is enforced.
+/// The same as the Lua script in `node/data_plane/src/outbound/redis.rs`. The arguments are the
+/// number of keys, the keys, and for each key the interval between tokens, the greatest debt, the
+/// cost, and whether the limit is enforced.
 fn take(words: &[Vec<u8>], buckets: &mut HashMap<Vec<u8>, f64>) -> String {
     let number = |word: &Vec<u8>| {
         std::str::from_utf8(word)

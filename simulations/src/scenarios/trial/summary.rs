@@ -222,7 +222,8 @@ fn view_changes(run: &TrialRun, plan: &ClusterPlan) -> Vec<(Duration, String)> {
         for (node, alive) in here {
             sides.entry(alive).or_default().insert(*node);
         }
-        // Waits until the nodes with the same view are exactly those in that view. Other states are transitional.
+        // Waits until the nodes with the same view are exactly those in that view. Other states are
+        // transitional.
         if !sides.iter().all(|(alive, by)| *alive == by) {
             continue;
         }

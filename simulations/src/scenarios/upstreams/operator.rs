@@ -1,4 +1,5 @@
-//! An operator that polls endpoints and actors through the admin API, records what has changed, and starts drills.
+//! An operator that polls endpoints and actors through the admin API, records what has changed, and
+//! starts drills.
 
 use super::{
     super::client::{AdminClient, AdminError, listed},
@@ -26,7 +27,8 @@ use tokio::{
 /// Time between two polls.
 pub(super) const EVERY: Duration = Duration::from_millis(100);
 
-/// One poll: the verdict on each endpoint in the order of [`ENDPOINTS`], and the state and restarts of each actor by its id.
+/// One poll: the verdict on each endpoint in the order of [`ENDPOINTS`], and the state and restarts
+/// of each actor by its id.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct EndpointPoll {
     pub(super) at: Duration,

@@ -13,7 +13,8 @@ pub(super) enum EndpointFaultKind {
     Cut,
     /// Requests take longer than the node waits, but probes are answered in time.
     Slow,
-    /// Requests are answered with 500 in bursts of this length with equal pauses, and probes are answered correctly.
+    /// Requests are answered with 500 in bursts of this length with equal pauses, and probes are
+    /// answered correctly.
     Flap(Duration),
 }
 

@@ -25,7 +25,8 @@ struct UpstreamsInvariant {
     check: fn(&UpstreamsRecords<'_>) -> Result<(), String>,
 }
 
-/// The invariants of this scenario. Their numbers follow those of the invariants that apply to every run.
+/// The invariants of this scenario. Their numbers follow those of the invariants that apply to
+/// every run.
 const ALL: [UpstreamsInvariant; 8] = [
     UpstreamsInvariant {
         number: 12,
@@ -85,7 +86,8 @@ impl UpstreamsRecords<'_> {
         broken.collect()
     }
 
-    /// Whether a fault was active between `from` and `to`, or its effects may have lasted until then.
+    /// Whether a fault was active between `from` and `to`, or its effects may have lasted until
+    /// then.
     fn had_fault(&self, of: impl Fn(&EndpointFault) -> bool, from: Duration, to: Duration) -> bool {
         self.plan
             .faults()
@@ -112,7 +114,8 @@ fn is_out(verdict: &str) -> bool {
 }
 
 fn failures_have_a_fault(run: &UpstreamsRecords<'_>) -> Result<(), String> {
-    // A connection that lost bytes looks healthy until the next request, so faults of all endpoints count.
+    // A connection that lost bytes looks healthy until the next request, so faults of all endpoints
+    // count.
     for (id, exchange) in run
         .record
         .exchanges
@@ -161,7 +164,8 @@ fn healthy_endpoints_stay(run: &UpstreamsRecords<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that enough endpoints stay in load balancing. Unreachable ones may be removed beyond the maximum, so they count as staying.
+/// Checks that enough endpoints stay in load balancing. Unreachable ones may be removed beyond the
+/// maximum, so they count as staying.
 fn enough_endpoints_stay(run: &UpstreamsRecords<'_>) -> Result<(), String> {
     for EndpointPoll { at, verdicts, .. } in &run.findings.polls {
         let stay = |(endpoint, verdict): &(usize, &String)| {
@@ -184,7 +188,8 @@ fn unreachable_endpoints_are_out(run: &UpstreamsRecords<'_>) -> Result<(), Strin
     if !run.plan.probes {
         return Ok(());
     }
-    // An interval may be a tenth longer, a probe may have begun just before the fault, and polls are [`EVERY`] apart.
+    // An interval may be a tenth longer, a probe may have begun just before the fault, and polls
+    // are [`EVERY`] apart.
     let found = (PROBE_EVERY * 11 / 10 + PROBE_WITHIN) * (PROBES_FAIL + 1) + 2 * EVERY;
     let stalls = run
         .plan
@@ -236,8 +241,9 @@ fn all_healthy(run: &UpstreamsRecords<'_>) -> Result<(), String> {
     }
 }
 
-/// Checks that the node counts no more connections than the endpoint, which also counts those of probes. Only an excess in both of the last
-/// two polls fails, because a connection that is just being opened exists by the next poll.
+/// Checks that the node counts no more connections than the endpoint, which also counts those of
+/// probes. Only an excess in both of the last two polls fails, because a connection that is just
+/// being opened exists by the next poll.
 fn connection_counts_are_right(run: &UpstreamsRecords<'_>) -> Result<(), String> {
     let polls = &run.findings.polls;
     let (lately, last) = (
@@ -260,7 +266,8 @@ fn connection_counts_are_right(run: &UpstreamsRecords<'_>) -> Result<(), String>
 
 fn actors_are_running(run: &UpstreamsRecords<'_>) -> Result<(), String> {
     let polls = &run.findings.polls;
-    // Each endpoint gets a new pool when its name is first resolved, so the first polls are incomplete.
+    // Each endpoint gets a new pool when its name is first resolved, so the first polls are
+    // incomplete.
     let complete = |poll: &&EndpointPoll| {
         let pools: Vec<&String> = poll.actors.keys().filter(|id| is_pool(id)).collect();
         pools.len() == ENDPOINTS.len() && pools.iter().all(|id| has_address(id))

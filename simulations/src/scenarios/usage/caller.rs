@@ -1,4 +1,5 @@
-//! The simulated caller of one node. It sends requests as each of the clients, and records how usage reports must count each response.
+//! The simulated caller of one node. It sends requests as each of the clients, and records how
+//! usage reports must count each response.
 
 use super::ledger::{Answered, CLIENTS, SharedLedger};
 use crate::{
@@ -59,7 +60,8 @@ pub(super) async fn call(
     }
 }
 
-/// Sends one request as a random client, and records the response. Returns `None` once the connection has closed.
+/// Sends one request as a random client, and records the response. Returns `None` once the
+/// connection has closed.
 async fn ask_as_client(
     node: usize,
     connection: &mut SendRequest<Full<Bytes>>,

@@ -1,4 +1,5 @@
-//! The record of a run of the `usage` scenario: the responses that callers received, and the nodes' usage reports.
+//! The record of a run of the `usage` scenario: the responses that callers received, and the nodes'
+//! usage reports.
 
 use super::run::NODES;
 use cluster::lock;
@@ -14,7 +15,8 @@ pub(super) const CLIENTS: [&str; 3] = ["acme", "bolt", "cora"];
 pub(super) const COLUMNS: [&str; 4] = ["requests", "refused", "errors", "cost"];
 pub(super) type Counts = [u64; COLUMNS.len()];
 
-/// Usage totals by client and route. The client is empty for anonymous callers, and in a report that is grouped only by route.
+/// Usage totals by client and route. The client is empty for anonymous callers, and in a report
+/// that is grouped only by route.
 pub(super) type Sums = BTreeMap<(String, String), Counts>;
 
 /// A request that a node has answered.
@@ -39,7 +41,8 @@ pub(super) struct Report {
     pub(super) has_silent: bool,
     /// The kind and the node of each entry of `missing`.
     pub(super) missing: Vec<(String, String)>,
-    /// The event after which the report was fetched, if callers paused and all nodes could be reached.
+    /// The event after which the report was fetched, if callers paused and all nodes could be
+    /// reached.
     pub(super) after: Option<&'static str>,
 }
 

@@ -1,4 +1,5 @@
-//! An operator at each node. It fetches reports when the run asks for them; that of the first node also makes the API keys.
+//! An operator at each node. It fetches reports when the run asks for them; that of the first node
+//! also makes the API keys.
 
 use super::{
     ledger::{CLIENTS, COLUMNS, Report, SharedLedger, Sums, add},
@@ -23,10 +24,12 @@ const KEYS_DUE: Duration = Duration::from_secs(3);
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The time range of usage reports, around the end of the month. `until` is explicit, because the nodes' clocks differ.
+/// The time range of usage reports, around the end of the month. `until` is explicit, because the
+/// nodes' clocks differ.
 const TIME: &str = "since=2026-01-31T12:00:00Z&until=2026-02-02";
 
-/// The usage reports to fetch, one for each resolution of the usage files, with the fields to group by.
+/// The usage reports to fetch, one for each resolution of the usage files, with the fields to group
+/// by.
 const QUESTIONS: [(&str, &str); 3] = [
     ("day", "client,route,day"),
     ("hour", "client,route,hour"),
@@ -45,7 +48,8 @@ impl UsageOperator {
         self.ledger.lock().clock_ahead
     }
 
-    /// Creates the API keys (at the first node only) and fetches usage reports on demand, until `stop` is notified.
+    /// Creates the API keys (at the first node only) and fetches usage reports on demand, until
+    /// `stop` is notified.
     pub(crate) async fn work(
         &self,
         admin: SocketAddr,

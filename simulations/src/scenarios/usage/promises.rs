@@ -113,7 +113,8 @@ fn killed_before(ledger: &Ledger, report: &Report) -> Option<(usize, Duration)> 
     ledger.kill.filter(|(_, at)| *at <= report.asked)
 }
 
-/// Describes what the report lacks, if anything, of the requests that satisfy `is_due` and were answered before it was requested.
+/// Describes what the report lacks, if anything, of the requests that satisfy `is_due` and were
+/// answered before it was requested.
 fn lacks(ledger: &Ledger, report: &Report, is_due: impl Fn(&Answered) -> bool) -> Option<String> {
     first_greater(
         &sums(ledger, report, |answered| {
@@ -156,7 +157,8 @@ fn first_greater(sums: &Sums, bounds: &Sums) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Node `a` has answered a request at 3 s and at 5 s, and may be killed at 10 s. Two nodes report these numbers at 20 s.
+    /// Node `a` has answered a request at 3 s and at 5 s, and may be killed at 10 s. Two nodes
+    /// report these numbers at 20 s.
     fn broken(is_killed: bool, reported: [u64; 2], unfinished: Option<&str>) -> Vec<u32> {
         let seconds = Duration::from_secs;
         let answered = |at| Answered {

@@ -1,4 +1,5 @@
-//! The simulated cluster of the `usage` scenario, and the operations on it. Each operation advances the simulation until it has finished.
+//! The simulated cluster of the `usage` scenario, and the operations on it. Each operation advances
+//! the simulation until it has finished.
 
 use super::{
     NEWCOMER,
@@ -27,7 +28,8 @@ use turmoil::Sim;
 pub(super) const NODES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const REGIONS: [usize; NODES.len()] = [0, 0, 0, 1, 1, 1];
 
-/// A plan has a host for the endpoints of each region. They stay idle, because no route needs an endpoint that answers.
+/// A plan has a host for the endpoints of each region. They stay idle, because no route needs an
+/// endpoint that answers.
 const ENDPOINTS: [&str; 2] = ["shop-1", "shop-2"];
 
 const FILE: &str = "/etc/shoal.toml";
@@ -266,8 +268,9 @@ impl UsageRun {
     }
 }
 
-/// Returns a node's configuration file. A real node is not ready before it has peers, because it must first be admitted to the cluster.
-/// Simulated nodes skip that step, so the file has a quota, which has the same effect.
+/// Returns a node's configuration file. A real node is not ready before it has peers, because it
+/// must first be admitted to the cluster. Simulated nodes skip that step, so the file has a quota,
+/// which has the same effect.
 fn file(plan: &ClusterPlan, node: usize) -> String {
     let route = |(id, cost, settings)| {
         format!("[[route]]\nid = \"{id}\"\nmatch = \"/{id}\"\ncost = {cost}\n{settings}\n")

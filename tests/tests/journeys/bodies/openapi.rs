@@ -1,4 +1,5 @@
-//! Only the operations of an OpenAPI document pass, with what it says of their parameters and bodies.
+//! Only the operations of an OpenAPI document pass, with what it says of their parameters and
+//! bodies.
 
 use shoal_tests::{
     Gateway, in_front_of, peers,

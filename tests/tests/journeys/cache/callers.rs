@@ -357,7 +357,8 @@ async fn placeholders_and_what_a_proxy_says_of_the_url_are_in_the_key() {
     );
 }
 
-/// Fails for a header that shoal begins to add, until it is decided here and in `request/features/cache/key.rs` what it means for the cache.
+/// Fails for a header that shoal begins to add, until it is decided here and in
+/// `request/features/cache/key.rs` what it means for the cache.
 #[tokio::test]
 async fn every_header_that_shoal_adds_is_in_the_key_or_known_to_change_no_response() {
     let in_key = [

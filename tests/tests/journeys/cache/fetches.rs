@@ -1,4 +1,5 @@
-//! Which request fetches, which ones wait, and what callers get while the endpoint is slow or fails.
+//! Which request fetches, which ones wait, and what callers get while the endpoint is slow or
+//! fails.
 
 use super::status;
 use futures_util::future::join_all;

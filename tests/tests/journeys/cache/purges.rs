@@ -1,4 +1,5 @@
-//! What makes a node forget a response: a write, an operator, the endpoint, or a change of its route.
+//! What makes a node forget a response: a write, an operator, the endpoint, or a change of its
+//! route.
 
 use super::{
     ADMIN,

@@ -1,4 +1,5 @@
-//! `shoal convert` for decK. What is expected comes from Kong's documentation, and was not compared with a running Kong.
+//! `shoal convert` for decK. What is expected comes from Kong's documentation, and was not compared
+//! with a running Kong.
 
 use shoal_tests::{Gateway, Origin, ask, get, request, setups::converters::convert};
 

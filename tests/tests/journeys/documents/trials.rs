@@ -1,4 +1,5 @@
-//! Trials beside caches, queues, guards and bans, which stand between callers and what endpoints answer.
+//! Trials beside caches, queues, guards and bans, which stand between callers and what endpoints
+//! answer.
 
 use super::{applied, put, three, under_open_load, under_open_load_with};
 use serde_json::json;

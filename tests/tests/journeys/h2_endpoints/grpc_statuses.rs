@@ -1,4 +1,5 @@
-//! The status of a gRPC call counts for its endpoint as that of HTTP does, and a deadline that the caller has chosen does not.
+//! The status of a gRPC call counts for its endpoint as that of HTTP does, and a deadline that the
+//! caller has chosen does not.
 
 use serde_json::Value;
 use shoal_tests::{

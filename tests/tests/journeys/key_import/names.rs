@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 impl Import {
-    /// Imports these consumers, with keys numbered from `first_key`, and returns the client that endpoints are told for each.
+    /// Imports these consumers, with keys numbered from `first_key`, and returns the client that
+    /// endpoints are told for each.
     async fn clients_of(&self, consumers: &[Value], first_key: usize) -> Vec<String> {
         let mut consumers = consumers.to_vec();
         for (at, consumer) in consumers.iter_mut().enumerate() {

@@ -1,4 +1,5 @@
-//! Keys that do not work at the other gateway do not work here, and each import follows what has changed there.
+//! Keys that do not work at the other gateway do not work here, and each import follows what has
+//! changed there.
 
 use super::{Import, key, table};
 

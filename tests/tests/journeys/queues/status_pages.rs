@@ -1,4 +1,5 @@
-//! With `Prefer: respond-async`, a caller gets 202 and a page that says what has become of its request.
+//! With `Prefer: respond-async`, a caller gets 202 and a page that says what has become of its
+//! request.
 
 use super::{configuration, serving};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! Bans, changes of several documents, cookies, MCP sessions and the owners of hosts, as 6362f68b has stored and handed them out.
+//! Bans, changes of several documents, cookies, MCP sessions and the owners of hosts, as 6362f68b
+//! has stored and handed them out.
 
 use shoal_tests::setups::{
     released_format_4::call,

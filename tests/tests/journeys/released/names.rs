@@ -1,6 +1,8 @@
-//! No name that a release has had disappears: users have written them into scripts, dashboards and files.
+//! No name that a release has had disappears: users have written them into scripts, dashboards and
+//! files.
 //!
-//! `tests/released/names.txt` has one name on each line, after a word for its kind. This module makes the same lines from today's build.
+//! `tests/released/names.txt` has one name on each line, after a word for its kind. This module
+//! makes the same lines from today's build.
 
 use clap::Command;
 use data_plane::telemetry::{
@@ -52,7 +54,8 @@ fn present_names() -> Names {
     names
 }
 
-/// Adds a command with its flags, variables and subcommands. An alias counts like a name, so a rename that keeps one passes.
+/// Adds a command with its flags, variables and subcommands. An alias counts like a name, so a
+/// rename that keeps one passes.
 fn add_command(names: &mut Names, path: &str, command: &Command) {
     names.insert(format!("command {path}"));
 
@@ -76,7 +79,8 @@ fn add_command(names: &mut Names, path: &str, command: &Command) {
             names.insert(format!("variable {path} {}", variable.display()));
         }
 
-        // The words that follow a flag, such as `json`. Those of a positional argument follow the command.
+        // The words that follow a flag, such as `json`. Those of a positional argument follow the
+        // command.
         let places = if argument.is_positional() {
             vec![path.to_string()]
         } else {
@@ -265,7 +269,8 @@ struct Declared {
     word: Option<String>,
 }
 
-/// Lists what `schema` declares, whatever its parts are called. Its references point into `document`.
+/// Lists what `schema` declares, whatever its parts are called. Its references point into
+/// `document`.
 fn declared_by(document: &Value, schema: &Value) -> Vec<Declared> {
     let mut walk = SchemaWalk {
         document,

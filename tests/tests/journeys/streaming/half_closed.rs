@@ -1,4 +1,5 @@
-//! A caller of HTTP/1 that has closed its sending side has probably gone, so its response may pause only for `bounds.half_closed`.
+//! A caller of HTTP/1 that has closed its sending side has probably gone, so its response may pause
+//! only for `bounds.half_closed`.
 
 use shoal_tests::{Caller, Gateway, Origin, ask, in_front_of, listener, request, wait::until};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Ids of messages, idempotency, validation and the headers of protocols read the request as it was sent.
+//! Ids of messages, idempotency, validation and the headers of protocols read the request as it was
+//! sent.
 
 use shoal_tests::{
     Origin,

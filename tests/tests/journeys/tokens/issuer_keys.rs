@@ -1,4 +1,5 @@
-//! Issuers that replace a key under its old id, that publish keys which cannot be used, and that are away when a node starts.
+//! Issuers that replace a key under its old id, that publish keys which cannot be used, and that
+//! are away when a node starts.
 
 use super::{bearer, provider, route};
 use serde_json::json;

@@ -8,7 +8,8 @@ use shoal_tests::{
     tokens::{Issuer, SigningKey},
 };
 
-/// The statuses for tokens with these claims, on a route for the role `clerk`. `address` is the issuer of the recipe.
+/// The statuses for tokens with these claims, on a route for the role `clerk`. `address` is the
+/// issuer of the recipe.
 async fn statuses<const COUNT: usize>(address: &str, tokens: [Value; COUNT]) -> Vec<u16> {
     let key = SigningKey::new("a");
     let issuer = Issuer::start(&[&key]).await;

@@ -1,4 +1,5 @@
-//! Routes with several providers, with `all` and with `optional`: who passes, what a refusal says, and which credentials endpoints get.
+//! Routes with several providers, with `all` and with `optional`: who passes, what a refusal says,
+//! and which credentials endpoints get.
 
 use super::{bearer, provider, route, show};
 use serde_json::json;

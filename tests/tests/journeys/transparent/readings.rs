@@ -1,4 +1,5 @@
-//! No spelling of a path reaches a protected resource through a transparent route, however the endpoint reads it.
+//! No spelling of a path reaches a protected resource through a transparent route, however the
+//! endpoint reads it.
 
 use super::{TRANSPARENT, last};
 use proptest::{
@@ -35,7 +36,8 @@ fn resolve(path: &str) -> String {
     format!("/{}", segments.join("/"))
 }
 
-/// What some endpoint makes of a path: these steps in any order, with up to two decodings. It shares no code with the gateway.
+/// What some endpoint makes of a path: these steps in any order, with up to two decodings. It
+/// shares no code with the gateway.
 fn as_endpoints_read(path: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::from([(path.to_string(), 0)]);
     let mut open = vec![(path.to_string(), 0)];

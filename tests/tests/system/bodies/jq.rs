@@ -9,7 +9,8 @@ use shoal_tests::{
 
 const DOCUMENTS: usize = 60;
 
-/// `each(f)` applies `f` to an object, or to the objects in lists, as paths do. `at(n; f)` applies it to their member, if they have it.
+/// `each(f)` applies `f` to an object, or to the objects in lists, as paths do. `at(n; f)` applies
+/// it to their member, if they have it.
 const FUNCTIONS: &str = r#"
     def each(f): if type == "array" then map(each(f)) elif type == "object" then f else . end;
     def at(n; f): each(if has(n) then .[n] |= f else . end);

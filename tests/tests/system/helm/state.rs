@@ -48,7 +48,8 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
     let routes = "[auth.keys]\ntype = \"api_key\"\n[[route]]\nmatch = \"/hello\"\nauth = \"keys\"\n\
                   respond = { status = 204 }\n";
     std::fs::write(&file, routes).expect("a file");
-    // The kubelet of the tests keeps the folder of a claim, as a volume with the policy `Retain` does.
+    // The kubelet of the tests keeps the folder of a claim, as a volume with the policy `Retain`
+    // does.
     let install = async |more: &str| {
         place.kubectl("create namespace shop", "").await;
         place

@@ -59,7 +59,8 @@ async fn until_accepted(gateway: &Gateway, target: &str, fields: &[&str], body: 
     answer
 }
 
-/// Three messages of one group: one that is tried again, one that is refused, and one that is taken at once.
+/// Three messages of one group: one that is tried again, one that is refused, and one that is taken
+/// at once.
 async fn deliver_in_order(gateway: &Gateway, origin: &Origin) {
     for (target, statuses) in [("/q/a?1", "429 408"), ("/q/a?2", "400"), ("/q/a?3", "")] {
         until_accepted(gateway, target, &[], statuses).await;

@@ -1,4 +1,5 @@
-//! Books of queues, cookies, usage and the copy of the objects of Kubernetes, as 4e6c157f has stored and handed them out.
+//! Books of queues, cookies, usage and the copy of the objects of Kubernetes, as 4e6c157f has
+//! stored and handed them out.
 
 use shoal_tests::setups::released_format_4::{DAY, Stored};
 

@@ -1,7 +1,9 @@
-//! Rotations, lock-outs, accounts, the region's Secret and reports of backups, as 0e7c7ca9 has stored and handed them out.
+//! Rotations, lock-outs, accounts, the region's Secret and reports of backups, as 0e7c7ca9 has
+//! stored and handed them out.
 //!
-//! The first pepper was replaced and removed. The second was replaced and is still held, so that rotation is unfinished. The keys for
-//! hashes and join tokens were replaced too. Before that, eu-2, eu-3 and eu-4 had stopped, and the last two were locked out.
+//! The first pepper was replaced and removed. The second was replaced and is still held, so that
+//! rotation is unfinished. The keys for hashes and join tokens were replaced too. Before that,
+//! eu-2, eu-3 and eu-4 had stopped, and the last two were locked out.
 
 mod backups;
 mod credentials;
@@ -135,9 +137,11 @@ async fn check_counts(region: &Region, node: &Gateway) {
     }
 }
 
-/// Starts the absent members and two new nodes beside `first`, and returns the two that get in: eu-2 and eu-5.
+/// Starts the absent members and two new nodes beside `first`, and returns the two that get in:
+/// eu-2 and eu-5.
 ///
-/// eu-2, eu-3 and eu-4 stopped together, with certificates of the replaced CA. Only the stored lock-outs tell them apart.
+/// eu-2, eu-3 and eu-4 stopped together, with certificates of the replaced CA. Only the stored
+/// lock-outs tell them apart.
 async fn check_lock_outs(region: &Region, first: &Gateway, name: &str) -> [Gateway; 2] {
     for absent in ["eu-2", "eu-3", "eu-4"] {
         region.data.copy(absent, absent);

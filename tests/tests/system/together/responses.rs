@@ -1,4 +1,5 @@
-//! A body that a processor should see never passes unseen, and what was made for one caller reaches no other.
+//! A body that a processor should see never passes unseen, and what was made for one caller reaches
+//! no other.
 
 use super::processor;
 use serde_json::json;

@@ -3,8 +3,8 @@
 use super::{none, numbered, read, root, texts};
 use std::{collections::BTreeSet, process::Command};
 
-/// Each dependency of these packages with its features, as cargo resolves them. What only runs during a build is left out, because
-/// `cargo tree` does not tell it from the rest.
+/// Each dependency of these packages with its features, as cargo resolves them. What only runs
+/// during a build is left out, because `cargo tree` does not tell it from the rest.
 fn resolved(selection: &[&str]) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo
@@ -59,7 +59,8 @@ fn the_demo_and_the_simulator_share_the_build_of_the_tests() {
     );
 }
 
-/// `cargo install --git` does not read `.cargo/config.toml`, and no `cargo install` reads `Cargo.lock` unless it is told to.
+/// `cargo install --git` does not read `.cargo/config.toml`, and no `cargo install` reads
+/// `Cargo.lock` unless it is told to.
 #[test]
 fn every_command_that_installs_shoal_gives_it_the_tested_crates_and_the_flag_of_its_allocator() {
     let config: toml::Table = read(".cargo/config.toml").parse().expect("it is TOML");

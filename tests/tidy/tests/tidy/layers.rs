@@ -176,7 +176,8 @@ fn a_name_from_the_root_of_config_counts_for_the_module_that_exports_it() {
 
 static CONFIG_ROOT: LazyLock<String> = LazyLock::new(|| code(&read("config/src/lib.rs")));
 
-/// Returns the module from which the root of `config` exports a name. A name that is not listed there comes from `gateway::*`.
+/// Returns the module from which the root of `config` exports a name. A name that is not listed
+/// there comes from `gateway::*`.
 fn exporter_in_config(name: &str) -> &'static str {
     for export in CONFIG_ROOT.split("pub use ").skip(1) {
         let mut path = words(export.split(';').next().unwrap_or_default());
@@ -214,7 +215,8 @@ fn upward_imports(file: &File) -> Vec<String> {
         .map(|(at, path)| at + path.len())
         .chain(by_super);
     let named = starts.flat_map(|at| first_segments(&code[at..]));
-    // The modules of `config` import through its root. In other crates, what the root exports counts as the top layer.
+    // The modules of `config` import through its root. In other crates, what the root exports
+    // counts as the top layer.
     let exported_rank = |name: &str| {
         if file.path.starts_with("config/src/") {
             rank(exporter_in_config(name))
@@ -247,7 +249,8 @@ fn first_segments(path: &str) -> Vec<&str> {
     segments
 }
 
-/// These read the files of other gateways, Kubernetes objects or the schemas of users, or make the OpenAPI document itself.
+/// These read the files of other gateways, Kubernetes objects or the schemas of users, or make the
+/// OpenAPI document itself.
 const READS_FOREIGN_JSON: [&str; 5] = [
     "node/src/cli/documents.rs",
     "node/src/cli/kubernetes.rs",

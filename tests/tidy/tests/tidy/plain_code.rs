@@ -1,4 +1,5 @@
-//! Keeps dense idioms from spreading in the product's code. Lower a count when you have removed some.
+//! Keeps dense idioms from spreading in the product's code. Lower a count when you have removed
+//! some.
 
 use super::{before_tests, code, none, rust};
 

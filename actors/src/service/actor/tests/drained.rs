@@ -14,7 +14,8 @@ impl ServiceActorFixture {
             .map(|drained| drained.changed)
     }
 
-    /// Replaces the state of every endpoint, as after a reload that changes the connection settings.
+    /// Replaces the state of every endpoint, as after a reload that changes the connection
+    /// settings.
     fn replace_loads(&mut self) {
         self.loads = self
             .loads

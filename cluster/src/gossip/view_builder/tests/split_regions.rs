@@ -1,4 +1,5 @@
-//! Tests of the cluster view when a network partition splits a region, and when a region's representatives change.
+//! Tests of the cluster view when a network partition splits a region, and when a region's
+//! representatives change.
 
 use super::*;
 

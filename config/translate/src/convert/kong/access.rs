@@ -13,7 +13,8 @@ use crate::convert::{
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The headers that identify a consumer. Kong replaces them after authentication, so endpoints trust them.
+/// The headers that identify a consumer. Kong replaces them after authentication, so endpoints
+/// trust them.
 const CONSUMER_HEADERS: [&str; 6] = [
     "x-consumer-id",
     "x-consumer-custom-id",
@@ -27,7 +28,8 @@ const CONSUMER_HEADERS: [&str; 6] = [
 const SECRET_MIN: usize = 32;
 
 impl Converter<'_> {
-    /// Converts the authentication and access plugins into route keys, and removes them from `plugins`.
+    /// Converts the authentication and access plugins into route keys, and removes them from
+    /// `plugins`.
     pub(super) fn access(
         &mut self,
         plugins: &mut Plugins,
@@ -184,8 +186,8 @@ impl Converter<'_> {
         names.iter().map(provider).collect()
     }
 
-    /// Defines a JWT provider for each credential. The holder signs its own tokens, so `groups` is checked here against the consumer, not
-    /// against a token's claims.
+    /// Defines a JWT provider for each credential. The holder signs its own tokens, so `groups` is
+    /// checked here against the consumer, not against a token's claims.
     fn token_providers(
         &mut self,
         Plugin { origin, config, .. }: &Plugin,
@@ -241,7 +243,8 @@ impl Converter<'_> {
         providers
     }
 
-    /// Defines the JWT providers of all Kong consumers. If there are many, those of consumers with the same ACL groups share a name prefix.
+    /// Defines the JWT providers of all Kong consumers. If there are many, those of consumers with
+    /// the same ACL groups share a name prefix.
     fn providers_of_consumers(&mut self, config: &Entity, variant: usize) -> Vec<String> {
         let mut entries: Vec<String> = Vec::new();
         let mut kinds: Vec<String> = Vec::new();
@@ -276,7 +279,8 @@ impl Converter<'_> {
         entries
     }
 
-    /// Defines the provider for one JWT credential of a consumer, and returns its name, which begins with `start`.
+    /// Defines the provider for one JWT credential of a consumer, and returns its name, which
+    /// begins with `start`.
     fn token_provider(
         &mut self,
         config: &Entity,
@@ -367,7 +371,8 @@ fn token_parameter(config: &Entity) -> Option<String> {
     }
 }
 
-/// Makes a route pass the query parameter `name` on. shoal removes a credential from the query, whereas Kong leaves it there.
+/// Makes a route pass the query parameter `name` on. shoal removes a credential from the query,
+/// whereas Kong leaves it there.
 fn keep_parameter(name: &str, edits: &mut Edits) {
     edits.set(
         "request.query.set",

@@ -1,4 +1,5 @@
-//! Collects the Kong entities of a decK file, at any nesting level, with their default values and their parent entities.
+//! Collects the Kong entities of a decK file, at any nesting level, with their default values and
+//! their parent entities.
 
 use crate::convert::ledger::{Ledger, Origin};
 use regex::Regex;
@@ -8,8 +9,8 @@ use std::{collections::BTreeMap, sync::LazyLock};
 /// Descriptive fields that any Kong entity may have, and that do not affect requests.
 const DESCRIBING: &str = "id name tags created_at updated_at ws_id instance_name _comment _ignore";
 
-/// Top-level keys of a Kong decK file that need no conversion: `shoal keys import` reads them, or they matter only to a plugin that is
-/// judged separately.
+/// Top-level keys of a Kong decK file that need no conversion: `shoal keys import` reads them, or
+/// they matter only to a plugin that is judged separately.
 const OTHER_LISTS: &str = "_format_version _transform _info _plugin_configs _workspace _konnect \
                            consumer_groups acls keyauth_credentials basicauth_credentials \
                            hmacauth_credentials oauth2_credentials ca_certificates vaults";
@@ -29,7 +30,8 @@ impl Entity {
         self.fields.get(field).unwrap_or(&Value::Null)
     }
 
-    /// Returns a field as a string, with variables as `${NAME}`. Numbers are converted, and an empty string counts as missing, as in Kong.
+    /// Returns a field as a string, with variables as `${NAME}`. Numbers are converted, and an
+    /// empty string counts as missing, as in Kong.
     pub(super) fn text(&self, field: &str) -> Option<String> {
         text_of(self.get(field)).filter(|text| !text.is_empty())
     }
@@ -60,8 +62,9 @@ impl Entity {
         }
     }
 
-    /// Records how each field of a Kong entity is handled: the caller converts those listed in `converted`, and those in `needless` need no
-    /// conversion. Any other field that is set and not merely descriptive makes the route answer 503.
+    /// Records how each field of a Kong entity is handled: the caller converts those listed in
+    /// `converted`, and those in `needless` need no conversion. Any other field that is set and not
+    /// merely descriptive makes the route answer 503.
     pub(super) fn classify(&self, converted: &str, needless: &str, ledger: &mut Ledger) {
         let has = |names: &str, field: &str| names.split_whitespace().any(|name| name == field);
         for (field, value) in &self.fields {
@@ -104,7 +107,8 @@ fn text_of(value: &Value) -> Option<String> {
     }
 }
 
-/// Returns the strings of a list or of a single value. A list entry that is no string becomes an empty string, which nothing accepts.
+/// Returns the strings of a list or of a single value. A list entry that is no string becomes an
+/// empty string, which nothing accepts.
 pub(super) fn texts_of(value: &Value) -> Vec<String> {
     match value {
         Value::Array(items) => items
@@ -126,7 +130,8 @@ pub(super) struct Entities {
     pub(super) consumers: Vec<Entity>,
     pub(super) jwt_secrets: Vec<Entity>,
     pub(super) acls: Vec<Entity>,
-    /// Whether the file is older than format 3.0, when regular expressions in paths had no `~` prefix.
+    /// Whether the file is older than format 3.0, when regular expressions in paths had no `~`
+    /// prefix.
     pub(super) has_unmarked_expressions: bool,
     /// The reasons why every route converted from this Kong file has to answer 503.
     pub(super) closed: Vec<String>,
@@ -293,7 +298,8 @@ pub(super) fn owned<'e>(
     })
 }
 
-/// Parses the numbers and booleans that templates have left in quotes. They would otherwise count as not set.
+/// Parses the numbers and booleans that templates have left in quotes. They would otherwise count
+/// as not set.
 fn read_quoted(fields: &mut Map<String, Value>) {
     const TYPED: &str = "connect_timeout read_timeout retries priority regex_priority \
                          https_redirect_status_code status_code cache_ttl max_age interval \

@@ -1,4 +1,5 @@
-//! Parses the `expression` of a Kong route into alternatives, each with the fields of a traditional Kong route.
+//! Parses the `expression` of a Kong route into alternatives, each with the fields of a traditional
+//! Kong route.
 
 use crate::convert::paths::escape;
 use regex::Regex;
@@ -16,12 +17,13 @@ static PREDICATE: LazyLock<Regex> = LazyLock::new(|| {
 /// One alternative of a Kong route expression: the requests that meet all of several predicates.
 #[derive(Clone, Default)]
 pub(super) struct Alternative {
-    /// The predicates of a Kong route expression as the traditional route fields `paths`, `hosts`, `methods` and `protocols`. A path that
-    /// begins with `=` is exact.
+    /// The predicates of a Kong route expression as the traditional route fields `paths`, `hosts`,
+    /// `methods` and `protocols`. A path that begins with `=` is exact.
     pub(super) fields: Map<String, Value>,
     pub(super) headers: Map<String, Value>,
     pub(super) query: Map<String, Value>,
-    /// Whether a predicate of the Kong route expression was left out, so that this alternative matches more requests than in Kong.
+    /// Whether a predicate of the Kong route expression was left out, so that this alternative
+    /// matches more requests than in Kong.
     pub(super) is_too_wide: bool,
 }
 
@@ -40,7 +42,8 @@ fn take(rest: &mut &str, start: &str) -> bool {
         .is_some()
 }
 
-/// Parses terms joined by `&&` or by `||`. Kong does not give the two the usual precedence, so mixing them needs parentheses.
+/// Parses terms joined by `&&` or by `||`. Kong does not give the two the usual precedence, so
+/// mixing them needs parentheses.
 fn any(rest: &mut &str, depth: usize) -> Option<Vec<Alternative>> {
     let mut all = term(rest, depth)?;
     let operator = if rest.trim_start().starts_with("||") {

@@ -1,4 +1,5 @@
-//! Converts Kong's `rate-limiting` and `rate-limiting-advanced` plugins, whether they apply to all callers or to individual consumers.
+//! Converts Kong's `rate-limiting` and `rate-limiting-advanced` plugins, whether they apply to all
+//! callers or to individual consumers.
 
 use super::{
     Converter, NAMED_MAX,
@@ -12,7 +13,8 @@ use std::collections::BTreeMap;
 
 const PLUGINS: [&str; 2] = ["rate-limiting", "rate-limiting-advanced"];
 
-/// The maximum length in bytes of a list of clients in a condition. A whole condition may have 4,096 bytes.
+/// The maximum length in bytes of a list of clients in a condition. A whole condition may have
+/// 4,096 bytes.
 const LIST_MAX: usize = 3_500;
 
 const OF_STORE: &str = "fault_tolerant sync_rate error_code error_message redis redis_host \
@@ -21,8 +23,8 @@ const OF_STORE: &str = "fault_tolerant sync_rate error_code error_message redis 
                         lock_dictionary_name retry_after_jitter_max disable_penalty";
 
 impl Converter<'_> {
-    /// Converts the rate limiting plugins into route keys, and removes them from `plugins`. A consumer's own limit replaces the general
-    /// one.
+    /// Converts the rate limiting plugins into route keys, and removes them from `plugins`. A
+    /// consumer's own limit replaces the general one.
     pub(super) fn limits(
         &mut self,
         plugins: &mut Plugins,
@@ -89,8 +91,8 @@ impl Converter<'_> {
         ]
     }
 
-    /// Defines the rate limits of individual Kong consumers, with names that begin with `start`. Consumers with the same settings share a
-    /// limit, which counts each of them separately.
+    /// Defines the rate limits of individual Kong consumers, with names that begin with `start`.
+    /// Consumers with the same settings share a limit, which counts each of them separately.
     fn own_limits(&mut self, plugins: &[Plugin], start: &str, logins: &[&str]) -> Vec<String> {
         let mut alike: BTreeMap<String, Vec<(&Plugin, Vec<String>)>> = BTreeMap::new();
         for plugin in plugins {
@@ -167,8 +169,8 @@ impl Converter<'_> {
         }
     }
 
-    /// Returns the client names by which shoal identifies a Kong consumer under the authentication plugins `logins`. Returns `None` if only
-    /// the key import knows them, or they may be secret.
+    /// Returns the client names by which shoal identifies a Kong consumer under the authentication
+    /// plugins `logins`. Returns `None` if only the key import knows them, or they may be secret.
     fn clients_of(&self, consumer: &Entity, logins: &[&str]) -> Option<Vec<String>> {
         let mut names = Vec::new();
         for login in logins {
@@ -192,7 +194,8 @@ impl Converter<'_> {
         Some(names)
     }
 
-    /// Defines a limit for each time window of a Kong rate limiting plugin, with the additional keys `more`, and returns their names.
+    /// Defines a limit for each time window of a Kong rate limiting plugin, with the additional
+    /// keys `more`, and returns their names.
     fn windows(
         &mut self,
         Plugin { origin, config, .. }: &Plugin,

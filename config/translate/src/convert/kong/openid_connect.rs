@@ -1,4 +1,5 @@
-//! Converts Kong's `openid-connect` plugin: authentication with JWT bearer tokens, and browser login.
+//! Converts Kong's `openid-connect` plugin: authentication with JWT bearer tokens, and browser
+//! login.
 
 use super::{Converter, entities::Entity, plugins::Plugin, transformers::Edits};
 use crate::convert::{
@@ -12,8 +13,8 @@ const CONVERTED: &str = "issuer auth_methods client_id client_secret scopes scop
                          groups_claim upstream_headers_claims upstream_headers_names redirect_uri \
                          leeway anonymous";
 
-/// Prefixes of the `openid-connect` plugin's fields that say how Kong talks to the issuer, keeps sessions and answers refusals. These
-/// fields neither admit nor refuse a caller.
+/// Prefixes of the `openid-connect` plugin's fields that say how Kong talks to the issuer, keeps
+/// sessions and answers refusals. These fields neither admit nor refuse a caller.
 const NEEDLESS_STARTS: &str = "session_ cache_ cluster_cache redis token_ logout_ login_ \
                                downstream_ authorization_ unauthorized_ forbidden_ unexpected_ \
                                introspection_ userinfo_ revocation_ end_session_ discovery_ \
@@ -29,7 +30,8 @@ const NEEDLESS_STARTS: &str = "session_ cache_ cluster_cache redis token_ logout
                                proof_of_possession_auth audience";
 
 impl Converter<'_> {
-    /// Defines the providers for an `openid-connect` plugin and returns their names. Adds what the route requires of callers to `keys`.
+    /// Defines the providers for an `openid-connect` plugin and returns their names. Adds what the
+    /// route requires of callers to `keys`.
     pub(super) fn openid_providers(
         &mut self,
         Plugin { origin, config, .. }: &Plugin,
@@ -187,7 +189,8 @@ impl Converter<'_> {
         names
     }
 
-    /// Converts a plugin field that lists required values. In Kong, a caller needs all the space-separated values of at least one entry.
+    /// Converts a plugin field that lists required values. In Kong, a caller needs all the
+    /// space-separated values of at least one entry.
     fn required(&mut self, config: &Entity, field: &str) -> Option<Value> {
         match &config.texts(field)[..] {
             [] => None,

@@ -1,5 +1,5 @@
-//! Finds the Kong plugins that apply to a route, and converts them. Other modules convert the transformer plugins and the plugins that
-//! authenticate, authorize or limit callers.
+//! Finds the Kong plugins that apply to a route, and converts them. Other modules convert the
+//! transformer plugins and the plugins that authenticate, authorize or limit callers.
 
 use super::{Converter, entities::Entity, transformers::Edits};
 use crate::convert::{
@@ -167,7 +167,8 @@ impl Converter<'_> {
         keys
     }
 
-    /// Returns the plugins that run on a route for all callers, and those for single consumers and groups.
+    /// Returns the plugins that run on a route for all callers, and those for single consumers and
+    /// groups.
     fn plugins_of(&mut self, route: &Entity, service: Option<&Entity>) -> (Plugins, Vec<Plugin>) {
         let is_for = |plugin: &Entity, kind: &str, own: Option<&Entity>| {
             plugin

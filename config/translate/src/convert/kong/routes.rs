@@ -1,4 +1,5 @@
-//! Converts Kong routes: orders them as Kong's router does, and determines the path that is sent to the endpoint.
+//! Converts Kong routes: orders them as Kong's router does, and determines the path that is sent to
+//! the endpoint.
 
 use super::{
     Converter,
@@ -20,8 +21,9 @@ const CONVERTED: &str = "service plugins paths hosts methods headers protocols s
                          preserve_host regex_priority path_handling expression priority";
 const NEEDLESS: &str = "https_redirect_status_code request_buffering response_buffering";
 
-/// The precedence of a Kong route. One with an `expression` comes first, by its `priority`. Others rank by: kinds of conditions, whether
-/// all hosts are plain, headers, whether the path is a regular expression, and `regex_priority` or the path's length.
+/// The precedence of a Kong route. One with an `expression` comes first, by its `priority`. Others
+/// rank by: kinds of conditions, whether all hosts are plain, headers, whether the path is a
+/// regular expression, and `regex_priority` or the path's length.
 type Rank = (usize, bool, usize, bool, i64);
 
 impl Converter<'_> {
@@ -84,8 +86,8 @@ impl Converter<'_> {
         rules
     }
 
-    /// Converts a Kong route, and adds one rule for each of its paths to `ranked`, with its precedence. A rule that matches a directory
-    /// comes with the path of its service.
+    /// Converts a Kong route, and adds one rule for each of its paths to `ranked`, with its
+    /// precedence. A rule that matches a directory comes with the path of its service.
     fn route(
         &mut self,
         route: &Entity,
@@ -295,7 +297,8 @@ impl Converter<'_> {
         }
     }
 
-    /// Adds the service and the path rewrite to a route's `keys`, and returns the path of the service.
+    /// Adds the service and the path rewrite to a route's `keys`, and returns the path of the
+    /// service.
     fn forwarding(
         &mut self,
         route: &Entity,

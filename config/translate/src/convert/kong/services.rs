@@ -12,8 +12,9 @@ const CONVERTED: &str =
 const NEEDLESS: &str = "enabled write_timeout tls_verify tls_verify_depth ca_certificates";
 
 impl Converter<'_> {
-    /// Defines the shoal service for a Kong service, and returns its name and the Kong service's path without a trailing slash. With
-    /// `has_base_path`, that path becomes the service's `base_path`; otherwise the route has to add it.
+    /// Defines the shoal service for a Kong service, and returns its name and the Kong service's
+    /// path without a trailing slash. With `has_base_path`, that path becomes the service's
+    /// `base_path`; otherwise the route has to add it.
     pub(super) fn service(
         &mut self,
         service: &Entity,

@@ -14,7 +14,8 @@ impl Edits {
         self.0.entry(key).or_insert_with(|| json!({}))[name] = value;
     }
 
-    /// Adds a name, such as a header's, to the removal list `key`, and drops any value that an earlier Kong plugin has set for it.
+    /// Adds a name, such as a header's, to the removal list `key`, and drops any value that an
+    /// earlier Kong plugin has set for it.
     pub(super) fn remove(&mut self, key: &'static str, name: &str) {
         if let Some(Value::Object(set)) = self.0.get_mut(&*key.replace("remove", "set")) {
             set.remove(name);
@@ -109,8 +110,8 @@ impl Converter<'_> {
         }
     }
 
-    /// Converts one action of a Kong transformer plugin on one field, such as `headers`. `keys` are the route keys that remove, set and
-    /// add.
+    /// Converts one action of a Kong transformer plugin on one field, such as `headers`. `keys` are
+    /// the route keys that remove, set and add.
     fn edits(
         &mut self,
         part: &Entity,

@@ -14,7 +14,8 @@ use crate::convert::{
 };
 use serde_json::{Value, json};
 
-/// Dummy file names. As the only file of `try_files` they match nothing, and only lead to the named location.
+/// Dummy file names. As the only file of `try_files` they match nothing, and only lead to the named
+/// location.
 const NO_FILES: [&str; 7] = [
     "/dev/null",
     "/nonexistent",
@@ -26,8 +27,8 @@ const NO_FILES: [&str; 7] = [
 ];
 
 impl<'a> Converter<'a> {
-    /// Converts how an nginx location answers, such as by `proxy_pass` or `try_files`, into routing rules. `requests` describes the requests
-    /// that have passed all earlier steps of the location.
+    /// Converts how an nginx location answers, such as by `proxy_pass` or `try_files`, into routing
+    /// rules. `requests` describes the requests that have passed all earlier steps of the location.
     pub(super) fn content(&mut self, requests: &RequestSet<'a>, rules: &mut Vec<Rule>) {
         if let Some(parts) = requests
             .pass
@@ -101,7 +102,8 @@ impl<'a> Converter<'a> {
         self.add_rule(&requests, keys, rules);
     }
 
-    /// Returns the `client_max_body_size` in effect, in nginx's notation. nginx checks it in each location that is found by a path.
+    /// Returns the `client_max_body_size` in effect, in nginx's notation. nginx checks it in each
+    /// location that is found by a path.
     pub(super) fn body_size(&mut self, requests: &RequestSet<'a>) -> String {
         let own = requests
             .scope
@@ -212,8 +214,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Returns the route keys for a redirect to `target`. Known nginx variables in `target` are already substituted, and it may have path
-    /// captures as placeholders.
+    /// Returns the route keys for a redirect to `target`. Known nginx variables in `target` are
+    /// already substituted, and it may have path captures as placeholders.
     pub(super) fn redirect(
         &mut self,
         requests: &RequestSet<'a>,

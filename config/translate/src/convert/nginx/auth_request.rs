@@ -1,5 +1,5 @@
-//! Converts nginx's `auth_request`: the authentication service, which of its response headers are forwarded to endpoints, and the redirect
-//! to its login page.
+//! Converts nginx's `auth_request`: the authentication service, which of its response headers are
+//! forwarded to endpoints, and the redirect to its login page.
 
 use super::{
     Converter, error_pages::page_for, forwarding::is_sent_to_auth, proxy::Destination,
@@ -18,7 +18,8 @@ const FOR_REDIRECTS: [&str; 6] = [
     "x-sent-from",
 ];
 
-/// Returns the name of a header of the `auth_request` response, if the nginx string `resolved` consists only of that header's variable.
+/// Returns the name of a header of the `auth_request` response, if the nginx string `resolved`
+/// consists only of that header's variable.
 pub(super) fn answer_header(resolved: &str) -> Option<String> {
     Some(
         values::only_variable(resolved)?
@@ -28,8 +29,8 @@ pub(super) fn answer_header(resolved: &str) -> Option<String> {
 }
 
 impl<'a> Converter<'a> {
-    /// Returns a copy of `requests`, a set of requests in an nginx location, with the variables of `auth_request_set`. These are empty until the
-    /// authentication service has answered.
+    /// Returns a copy of `requests`, a set of requests in an nginx location, with the variables of
+    /// `auth_request_set`. These are empty until the authentication service has answered.
     pub(super) fn with_auth_variables(&mut self, requests: &RequestSet<'a>) -> RequestSet<'a> {
         let mut asked = requests.clone();
         if requests.scope.enabled("auth_request").is_some() {

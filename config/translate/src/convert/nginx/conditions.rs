@@ -1,4 +1,5 @@
-//! Analyses the condition of an nginx `if`. Either its result is known during conversion, or it becomes a match condition of a route.
+//! Analyses the condition of an nginx `if`. Either its result is known during conversion, or it
+//! becomes a match condition of a route.
 
 use super::{
     Converter,
@@ -18,7 +19,8 @@ use regex::Regex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The usual HTTP methods, in the order of their rules. HEAD comes before GET, whose rules would otherwise take its requests.
+/// The usual HTTP methods, in the order of their rules. HEAD comes before GET, whose rules would
+/// otherwise take its requests.
 const METHODS: [&str; 7] = ["HEAD", "GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
 /// A stand-in for all HTTP methods that no nginx `if` or `limit_except` names.
@@ -73,8 +75,8 @@ impl<'t> Condition<'t> {
 }
 
 impl Comparison<'_> {
-    /// Applies the comparison of an nginx `if` or `map` to `text`, and returns the regex groups by number and name if it matches. The outer
-    /// `None` means a pattern that only PCRE supports.
+    /// Applies the comparison of an nginx `if` or `map` to `text`, and returns the regex groups by
+    /// number and name if it matches. The outer `None` means a pattern that only PCRE supports.
     pub(super) fn groups(self, text: &str) -> Option<Option<Vec<(String, String)>>> {
         let regex = match self {
             Self::IsSet => return Some((!["", "0"].contains(&text)).then(Vec::new)),
@@ -104,7 +106,8 @@ impl Comparison<'_> {
         Some(Some(groups))
     }
 
-    /// Returns a regular expression that matches a whole value if this comparison of an nginx `if` or `map` holds for it.
+    /// Returns a regular expression that matches a whole value if this comparison of an nginx `if`
+    /// or `map` holds for it.
     fn regex(self) -> Option<String> {
         Some(match self {
             Self::IsSet => "[^0].*|0.+".into(),
@@ -119,14 +122,17 @@ impl Comparison<'_> {
     }
 }
 
-/// A set of requests, split into those for which a comparison of an nginx variable holds and the others.
+/// A set of requests, split into those for which a comparison of an nginx variable holds and the
+/// others.
 pub(super) struct Divided<'a> {
-    /// The requests for which the comparison of an nginx variable holds. Their routing rules have to come first.
+    /// The requests for which the comparison of an nginx variable holds. Their routing rules have
+    /// to come first.
     pub(super) fitting: Vec<RequestSet<'a>>,
     pub(super) others: Option<RequestSet<'a>>,
 }
 
-/// Whether the block of an `if` or `limit_except` applies to requests with this HTTP method. `None` if that depends on something else.
+/// Whether the block of an `if` or `limit_except` applies to requests with this HTTP method. `None`
+/// if that depends on something else.
 pub(super) fn holds_for(step: &Directive, method: &str) -> Option<bool> {
     if step.name() == "limit_except" {
         let names = |method: &str| step.args.iter().any(|arg| arg.eq_ignore_ascii_case(method));
@@ -141,8 +147,9 @@ pub(super) fn holds_for(step: &Directive, method: &str) -> Option<bool> {
     Some(condition.comparison.groups(method)?.is_some() != condition.is_negated)
 }
 
-/// Splits the HTTP `methods` into groups that the nginx `if` and `limit_except` directives in `steps` treat alike. An empty `methods` means
-/// all methods. An empty group in the result stands for all methods that are in no other group.
+/// Splits the HTTP `methods` into groups that the nginx `if` and `limit_except` directives in
+/// `steps` treat alike. An empty `methods` means all methods. An empty group in the result stands
+/// for all methods that are in no other group.
 pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec<String>> {
     let conditions: Vec<&Directive> = steps
         .iter()
@@ -208,8 +215,8 @@ pub(super) fn refuses(block: &[Directive]) -> bool {
 }
 
 impl<'a> Converter<'a> {
-    /// Evaluates a comparison of an nginx variable during conversion, if its result is the same for all requests that `requests` describes. Then
-    /// also stores its regex groups in `requests`.
+    /// Evaluates a comparison of an nginx variable during conversion, if its result is the same for
+    /// all requests that `requests` describes. Then also stores its regex groups in `requests`.
     pub(super) fn known_result(
         &mut self,
         requests: &mut RequestSet<'a>,
@@ -254,8 +261,9 @@ impl<'a> Converter<'a> {
         Some(groups.is_some())
     }
 
-    /// Splits the requests that `requests` describes by whether a comparison of an nginx variable holds. Returns `None` if no route can test it.
-    /// With `guards`, the result may refuse requests, so the split has to be exact.
+    /// Splits the requests that `requests` describes by whether a comparison of an nginx variable
+    /// holds. Returns `None` if no route can test it. With `guards`, the result may refuse
+    /// requests, so the split has to be exact.
     pub(super) fn divide(
         &mut self,
         requests: &RequestSet<'a>,

@@ -1,4 +1,5 @@
-//! Puts off the steps of a `server` that only compute variables, until requests enter a location that reads one of them.
+//! Puts off the steps of a `server` that only compute variables, until requests enter a location
+//! that reads one of them.
 //!
 //! Each `if` splits the requests, so it would otherwise multiply the routes of all locations.
 
@@ -33,7 +34,8 @@ fn only_sets(step: &Directive) -> bool {
             && !step.args.iter().any(|arg| arg.contains("(?"))
 }
 
-/// Returns the names of all named groups. A `set` that has waited would overwrite what such a group has captured meanwhile.
+/// Returns the names of all named groups. A `set` that has waited would overwrite what such a group
+/// has captured meanwhile.
 pub(super) fn captured_variables(directives: &[Directive]) -> Names {
     let texts = directives.iter().flat_map(|directive| {
         directive
@@ -65,7 +67,8 @@ impl<'a> Converter<'a> {
         if self.needs_steps_in_order(steps, server) {
             return Vec::new();
         }
-        // `break` and `rewrite … last` skip the steps after them, and any `rewrite` changes what those before them have read.
+        // `break` and `rewrite … last` skip the steps after them, and any `rewrite` changes what
+        // those before them have read.
         let has_rewrite = |step: &&Directive| {
             [*step]
                 .into_iter()
@@ -148,8 +151,9 @@ impl<'a> Converter<'a> {
         all.into_iter().map(Rc::new).collect()
     }
 
-    /// Whether a step could act otherwise if it ran later: because a variable of nginx's own is overwritten, or because an error page
-    /// leads on to other locations after a `return` has skipped the step.
+    /// Whether a step could act otherwise if it ran later: because a variable of nginx's own is
+    /// overwritten, or because an error page leads on to other locations after a `return` has
+    /// skipped the step.
     fn needs_steps_in_order(&self, steps: &[&'a Directive], server: &Scope<'a>) -> bool {
         let of_locations = self
             .locations
@@ -171,7 +175,8 @@ impl<'a> Converter<'a> {
         })
     }
 
-    /// Takes out of `deferred` what has to run before requests enter `location`, and returns its steps.
+    /// Takes out of `deferred` what has to run before requests enter `location`, and returns its
+    /// steps.
     pub(super) fn take_needed(
         &self,
         deferred: &mut Vec<Rc<Computation<'a>>>,
@@ -200,7 +205,8 @@ impl<'a> Converter<'a> {
             .collect()
     }
 
-    /// Returns the variables in `directives`, and in all locations to which they may pass a request without a `rewrite`.
+    /// Returns the variables in `directives`, and in all locations to which they may pass a request
+    /// without a `rewrite`.
     fn read_through(&self, mut directives: Vec<&'a Directive>) -> Names {
         let mut others: Vec<_> = self.locations.iter().chain(self.named.values()).collect();
         let mut index = 0;

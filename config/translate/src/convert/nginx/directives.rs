@@ -1,10 +1,13 @@
-//! Lists the nginx directives that the converter knows. If a block has an unknown directive, the routes made from it refuse all requests.
+//! Lists the nginx directives that the converter knows. If a block has an unknown directive, the
+//! routes made from it refuse all requests.
 
-/// A kind of block, as a letter: `m`ain, `h`ttp, `s`erver, `l`ocation, `i`f, limit_e`x`cept or `u`pstream.
+/// A kind of block, as a letter: `m`ain, `h`ttp, `s`erver, `l`ocation, `i`f, limit_e`x`cept or
+/// `u`pstream.
 pub(super) type BlockKind = char;
 
 pub(super) enum Treatment {
-    /// The nginx directive is supported. It is converted later, by the code for the feature that it configures.
+    /// The nginx directive is supported. It is converted later, by the code for the feature that it
+    /// configures.
     Converted,
     Needless,
     Differs(&'static str),
@@ -13,7 +16,8 @@ pub(super) enum Treatment {
     Closes(&'static str),
 }
 
-/// The directives that are converted: the blocks that may contain them, the minimum and maximum number of arguments, and their names.
+/// The directives that are converted: the blocks that may contain them, the minimum and maximum
+/// number of arguments, and their names.
 #[rustfmt::skip]
 const CONVERTED: &[(&str, usize, usize, &str)] = &[
     ("m", 0, 0, "http"),
@@ -120,7 +124,8 @@ const NEEDLESS: &str = "user worker_processes worker_rlimit_nofile worker_rlimit
                         fastcgi_buffers fastcgi_buffer_size fastcgi_read_timeout \
                         fastcgi_cache_path uwsgi_read_timeout recursive_error_pages";
 
-/// Pairs of an argument and the nginx directives that, with this argument, ask for what shoal does anyway.
+/// Pairs of an argument and the nginx directives that, with this argument, ask for what shoal does
+/// anyway.
 const NEEDLESS_WITH: [(&str, &str); 2] = [
     (
         "on",

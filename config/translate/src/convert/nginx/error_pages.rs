@@ -1,4 +1,5 @@
-//! Converts nginx's `error_page`, whose target may be a fixed response body, a file, or another location.
+//! Converts nginx's `error_page`, whose target may be a fixed response body, a file, or another
+//! location.
 
 use super::{
     Converter,
@@ -34,7 +35,8 @@ pub(super) fn page_for<'a>(requests: &RequestSet<'a>, status: &str) -> Option<Pa
 }
 
 impl<'a> Converter<'a> {
-    /// Returns the route keys that respond with `status`, with the body of its `error_page` if there is one.
+    /// Returns the route keys that respond with `status`, with the body of its `error_page` if
+    /// there is one.
     pub(super) fn status(&mut self, requests: &RequestSet<'a>, status: u16) -> Keys {
         let page = page_for(requests, &status.to_string());
         let mut respond = page
@@ -216,8 +218,9 @@ impl<'a> Converter<'a> {
         Some(json!({ "file": file }))
     }
 
-    /// Returns the path of the file that the location `inner` serves for the error page `target`. Returns `None` if the path is not fixed,
-    /// or if `inner` restricts access in a way that the failing location does not.
+    /// Returns the path of the file that the location `inner` serves for the error page `target`.
+    /// Returns `None` if the path is not fixed, or if `inner` restricts access in a way that the
+    /// failing location does not.
     fn page_file(
         &mut self,
         requests: &RequestSet<'a>,

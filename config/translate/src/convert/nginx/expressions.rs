@@ -1,4 +1,5 @@
-//! Translates nginx `map` blocks and `if` conditions into CEL. Values that may be secrets are never written into an expression.
+//! Translates nginx `map` blocks and `if` conditions into CEL. Values that may be secrets are never
+//! written into an expression.
 
 use super::{
     Converter,
@@ -16,12 +17,13 @@ use std::cmp::Reverse;
 /// The maximum length of a generated CEL expression. shoal accepts no longer one.
 const LENGTH_MAX: usize = 4_000;
 
-/// What a generated CEL expression is used for: to compute a value, or to decide whether a request is refused.
+/// What a generated CEL expression is used for: to compute a value, or to decide whether a request
+/// is refused.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Use {
     Value,
-    /// The generated CEL expression decides whether a request is refused. It must not read a header that shoal removes, or it would refuse
-    /// other requests than nginx.
+    /// The generated CEL expression decides whether a request is refused. It must not read a header
+    /// that shoal removes, or it would refuse other requests than nginx.
     Refusal,
 }
 
@@ -33,8 +35,8 @@ struct Reading<'v> {
 }
 
 impl<'a> Converter<'a> {
-    /// Returns a CEL expression for a header whose value uses a variable set by `map` or `if`. It gives `null` where nginx has an empty
-    /// string, and so sets no header.
+    /// Returns a CEL expression for a header whose value uses a variable set by `map` or `if`. It
+    /// gives `null` where nginx has an empty string, and so sets no header.
     pub(super) fn computed_header(
         &mut self,
         variables: &Variables,
@@ -64,14 +66,16 @@ impl<'a> Converter<'a> {
         .filter(|it| it.len() <= LENGTH_MAX)
     }
 
-    /// Returns a CEL condition that holds if the nginx string `resolved`, whose variables are written `$(name)`, is not empty.
+    /// Returns a CEL condition that holds if the nginx string `resolved`, whose variables are
+    /// written `$(name)`, is not empty.
     pub(super) fn is_not_empty(&mut self, variables: &Variables, resolved: &str) -> Option<String> {
         self.in_cel(variables, "", resolved, Use::Value)
             .map(|text| format!("{text} != \"\""))
     }
 
-    /// Returns a CEL expression for an nginx variable that the directive `set` assigns within an `if`. It gives the old value if
-    /// `condition`, the negation of the `if`, holds, and otherwise the assigned value.
+    /// Returns a CEL expression for an nginx variable that the directive `set` assigns within an
+    /// `if`. It gives the old value if `condition`, the negation of the `if`, holds, and otherwise
+    /// the assigned value.
     pub(super) fn set_unless(
         &mut self,
         variables: &Variables,
@@ -128,8 +132,8 @@ impl<'a> Converter<'a> {
         .filter(|condition| condition.len() <= LENGTH_MAX)
     }
 
-    /// Translates an nginx string, with its variables written `$(name)`, into CEL. `name` is used to tell whether its literal parts may be
-    /// secrets.
+    /// Translates an nginx string, with its variables written `$(name)`, into CEL. `name` is used
+    /// to tell whether its literal parts may be secrets.
     fn in_cel(
         &mut self,
         variables: &Variables,
@@ -161,7 +165,8 @@ impl<'a> Converter<'a> {
         Some(text)
     }
 
-    /// Translates an nginx string, with its variables written `$(name)`, into CEL, and adds each `map` that it reads to `maps`.
+    /// Translates an nginx string, with its variables written `$(name)`, into CEL, and adds each
+    /// `map` that it reads to `maps`.
     fn text_in_cel(
         &self,
         resolved: &str,
@@ -331,7 +336,8 @@ fn geo_in_cel(geo: &Directive) -> Option<String> {
     (is_by_caller && choices.len() <= LENGTH_MAX).then(|| format!("({choices}{})", json!(default)))
 }
 
-/// Returns a CEL call that matches `text` against `pattern`, or `None` for a pattern that only PCRE supports.
+/// Returns a CEL call that matches `text` against `pattern`, or `None` for a pattern that only PCRE
+/// supports.
 fn matches(text: &str, pattern: &str, ignores_case: bool) -> Option<String> {
     let pattern = format!("{}{pattern}", if ignores_case { "(?i)" } else { "" });
     let is_usable = pattern.len() <= LENGTH_MAX

@@ -1,4 +1,5 @@
-//! Gives a service nginx's rules for retries and for taking servers out, in place of shoal's defaults.
+//! Gives a service nginx's rules for retries and for taking servers out, in place of shoal's
+//! defaults.
 
 use super::{Converter, requests::RequestSet, syntax::Directive, values};
 use crate::convert::toml_text::Keys;
@@ -22,8 +23,9 @@ pub(crate) fn retried_statuses<'t>(words: impl Iterator<Item = &'t str>) -> Vec<
 }
 
 impl<'a> Converter<'a> {
-    /// Returns the keys of a service that may have several endpoints. `servers` are those of its `upstream`, if it has one. If one of
-    /// them is a name (`has_name`), the number of endpoints is not known.
+    /// Returns the keys of a service that may have several endpoints. `servers` are those of its
+    /// `upstream`, if it has one. If one of them is a name (`has_name`), the number of endpoints is
+    /// not known.
     pub(super) fn failover(
         &mut self,
         requests: &RequestSet<'a>,
@@ -73,7 +75,8 @@ impl<'a> Converter<'a> {
         keys
     }
 
-    /// nginx counts failed connections, timeouts, and the `statuses` that it retries. It never takes its only server out.
+    /// nginx counts failed connections, timeouts, and the `statuses` that it retries. It never
+    /// takes its only server out.
     fn ejection(&mut self, servers: &[&Directive], statuses: &[u16]) -> Value {
         let rule = |server: &Directive| {
             let fails: u32 = server

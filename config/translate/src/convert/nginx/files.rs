@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use std::rc::Rc;
 
 impl<'a> Converter<'a> {
-    /// Converts a location that serves static files into route keys. Also returns the `RequestSet` (requests and directives in effect) whose
-    /// settings the route gets: that of the named location, if its service shares the route.
+    /// Converts a location that serves static files into route keys. Also returns the `RequestSet`
+    /// (requests and directives in effect) whose settings the route gets: that of the named
+    /// location, if its service shares the route.
     pub(super) fn files(
         &mut self,
         requests: &RequestSet<'a>,
@@ -124,7 +125,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Converts `root` or `alias` into a directory, and the route keys that give the path of a file within it.
+    /// Converts `root` or `alias` into a directory, and the route keys that give the path of a file
+    /// within it.
     fn directory(&mut self, requests: &RequestSet<'a>, root: &Directive) -> Option<(String, Keys)> {
         let mut directory = requests.resolve(root.arg(0));
         let mut path = requests.path();
@@ -156,11 +158,13 @@ impl<'a> Converter<'a> {
         (!directory.contains("$(") && !has_capture(&directory)).then_some((directory, change))
     }
 
-    /// Returns the content type that a location gives all its files, if any. With `types { }`, all files have the `default_type`, which
-    /// keeps browsers from running uploads. An `include` of `mime.types` counts as a `types` with an argument.
+    /// Returns the content type that a location gives all its files, if any. With `types { }`, all
+    /// files have the `default_type`, which keeps browsers from running uploads. An `include` of
+    /// `mime.types` counts as a `types` with an argument.
     fn type_of_all_files(&mut self, requests: &RequestSet<'a>) -> Option<&'a str> {
         let tables = requests.scope.all(&["types"]);
-        // A table in `http` adds to the usual one, also where the file that includes that is not converted.
+        // A table in `http` adds to the usual one, also where the file that includes that is not
+        // converted.
         let is_usual = |table: &&Directive| {
             !table.args.is_empty()
                 || !table.block.is_empty()
@@ -284,8 +288,8 @@ impl<'a> Converter<'a> {
         ""
     }
 
-    /// Whether the nginx location that handles `path` serves the same file as the current location would, to all callers that the current
-    /// one admits.
+    /// Whether the nginx location that handles `path` serves the same file as the current location
+    /// would, to all callers that the current one admits.
     fn serves_alike(
         &mut self,
         requests: &RequestSet<'a>,
@@ -416,8 +420,8 @@ impl<'a> Converter<'a> {
         files["fallback_for"] = "all".into();
     }
 
-    /// Converts the named location that gets the requests for which no file exists. Returns its route keys, and the conversion state
-    /// (`RequestSet`) within it.
+    /// Converts the named location that gets the requests for which no file exists. Returns its
+    /// route keys, and the conversion state (`RequestSet`) within it.
     fn behind_files(
         &mut self,
         requests: &RequestSet<'a>,

@@ -1,5 +1,5 @@
-//! Determines which proxies are trusted to report a caller's address and host, from `set_real_ip_from` and from the forwarding headers that
-//! nginx sets or reads.
+//! Determines which proxies are trusted to report a caller's address and host, from
+//! `set_real_ip_from` and from the forwarding headers that nginx sets or reads.
 
 use super::{Converter, requests::RequestSet, scope::Scope, syntax::Directive, values::Variables};
 use crate::convert::toml_text::text;
@@ -13,7 +13,8 @@ const ADDRESS: &[&str] = &["$(proxy_add_x_forwarded_for)", "$(remote_addr)"];
 const HOST: &[&str] = &["$(host)", "$(http_host)", "$(forwarded_host)"];
 const TARGET: &[&str] = &["$(request_uri)", "$(uri)"];
 
-/// The headers that shoal sends to an external authentication service, each with the equivalent nginx values.
+/// The headers that shoal sends to an external authentication service, each with the equivalent
+/// nginx values.
 const SENT_TO_AUTH: [(&str, &[&str]); 11] = [
     ("host", &["$(host)", "$(http_host)", "$(proxy_host)"]),
     ("x-original-uri", TARGET),
@@ -39,8 +40,8 @@ pub(super) fn is_forwarding_header(name: &str) -> bool {
     name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip")
 }
 
-/// Whether shoal already sends an external authentication service the equivalent of this subrequest header. Known nginx variables in
-/// `value` are already substituted.
+/// Whether shoal already sends an external authentication service the equivalent of this subrequest
+/// header. Known nginx variables in `value` are already substituted.
 pub(crate) fn is_sent_to_auth(name: &str, value: &str) -> bool {
     let is_callers_own = value == format!("$(http_{})", name.replace('-', "_"));
     let is_usual = SENT_TO_AUTH
@@ -55,7 +56,8 @@ pub(crate) fn is_sent_to_auth(name: &str, value: &str) -> bool {
 }
 
 impl<'a> Converter<'a> {
-    /// Returns the networks for `trusted_proxies`. They apply to the whole node, so those of the first server that has any are used.
+    /// Returns the networks for `trusted_proxies`. They apply to the whole node, so those of the
+    /// first server that has any are used.
     pub(super) fn trusted_proxies(&mut self, servers: &[Scope<'a>]) -> Vec<Value> {
         let Some(server) = servers.iter().find(|server| server.one(TRUSTED).is_some()) else {
             return Vec::new();
@@ -110,7 +112,8 @@ impl<'a> Converter<'a> {
         !self.real_ip.is_empty() && self.address_header() != "proxy_protocol"
     }
 
-    /// Returns a `set_real_ip_from` whose network is so wide that ordinary callers count as proxies, too.
+    /// Returns a `set_real_ip_from` whose network is so wide that ordinary callers count as
+    /// proxies, too.
     fn trust_in_everybody(&self) -> Option<&'a Directive> {
         // The widest private networks are 10.0.0.0/8 and fc00::/7.
         let is_wide = |it: &&Directive| {
@@ -125,8 +128,9 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Closes a route (makes it answer 503) if its access checks would trust forwarding headers from other senders than nginx does.
-    /// `by_address` says whether the route has network rules or limits.
+    /// Closes a route (makes it answer 503) if its access checks would trust forwarding headers
+    /// from other senders than nginx does. `by_address` says whether the route has network rules or
+    /// limits.
     pub(super) fn check_trust(&mut self, requests: &RequestSet<'a>, by_address: bool) {
         let by_address = by_address
             || requests

@@ -48,7 +48,8 @@ impl NamePattern {
     }
 }
 
-/// Translates the class that begins after a `[`, and returns the text after it. `None` if it has no end.
+/// Translates the class that begins after a `[`, and returns the text after it. `None` if it has no
+/// end.
 fn class(text: &str) -> Option<(String, &str)> {
     let members = text.strip_prefix(['!', '^']).unwrap_or(text);
     let (mut regex, mut rest) = (

@@ -1,4 +1,5 @@
-//! Converts the nginx directives that can refuse a request: `allow` and `deny`, `auth_basic`, `auth_request`, and limits.
+//! Converts the nginx directives that can refuse a request: `allow` and `deny`, `auth_basic`,
+//! `auth_request`, and limits.
 
 use super::{Converter, requests::RequestSet, syntax::Directive};
 use crate::convert::{
@@ -10,7 +11,8 @@ use ipnet::IpNet;
 use serde_json::{Value, json};
 
 impl<'a> Converter<'a> {
-    /// Returns the route keys that restrict access to a location, or `None` if all callers are denied.
+    /// Returns the route keys that restrict access to a location, or `None` if all callers are
+    /// denied.
     pub(super) fn guards(&mut self, requests: &RequestSet<'a>) -> Option<Keys> {
         let access = requests.scope.all(&["allow", "deny"]);
         let mut providers: Vec<Value> = Vec::new();
@@ -82,8 +84,9 @@ impl<'a> Converter<'a> {
         Some(self.with_earlier_guards(requests, keys))
     }
 
-    /// Adds the access restrictions of the previous location to the route's `keys`: after `try_files`, callers have to pass those of both
-    /// locations. Only the first location with limits counts requests.
+    /// Adds the access restrictions of the previous location to the route's `keys`: after
+    /// `try_files`, callers have to pass those of both locations. Only the first location with
+    /// limits counts requests.
     fn with_earlier_guards(&mut self, requests: &RequestSet<'a>, mut keys: Keys) -> Keys {
         for (key, earlier) in &requests.earlier_guards {
             match (
@@ -102,7 +105,8 @@ impl<'a> Converter<'a> {
         keys
     }
 
-    /// Converts `allow` and `deny` lines into route keys. In nginx the first matching line wins; in shoal `deny` wins.
+    /// Converts `allow` and `deny` lines into route keys. In nginx the first matching line wins; in
+    /// shoal `deny` wins.
     fn networks(&mut self, requests: &RequestSet<'a>, access: &[&Directive]) -> Option<Keys> {
         let mut allowed = Vec::<IpNet>::new();
         let mut denied = Vec::<IpNet>::new();

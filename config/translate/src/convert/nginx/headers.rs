@@ -7,7 +7,8 @@ use super::{
 use crate::convert::{paths::escape, toml_text::Keys};
 use serde_json::{Map, Value, json};
 
-/// The request headers that shoal sends to endpoints without being configured to, each with the equivalent nginx value.
+/// The request headers that shoal sends to endpoints without being configured to, each with the
+/// equivalent nginx value.
 const SENT_ANYWAY: [(&str, &str); 8] = [
     ("x-forwarded-for", "$(proxy_add_x_forwarded_for)"),
     ("x-forwarded-for", "$(remote_addr)"),
@@ -30,7 +31,8 @@ const OF_CONNECTION: [&str; 6] = [
 ];
 
 impl<'a> Converter<'a> {
-    /// Converts the request headers that a location sets into route keys. Also returns the service's `host`, if the location sets it.
+    /// Converts the request headers that a location sets into route keys. Also returns the
+    /// service's `host`, if the location sets it.
     pub(super) fn request_headers(
         &mut self,
         requests: &RequestSet<'a>,
@@ -147,7 +149,8 @@ impl<'a> Converter<'a> {
         (keys, host)
     }
 
-    /// Converts an nginx header value whose known variables are already substituted. The error names a variable that shoal lacks.
+    /// Converts an nginx header value whose known variables are already substituted. The error
+    /// names a variable that shoal lacks.
     fn header_value(
         &mut self,
         requests: &RequestSet<'a>,
@@ -182,8 +185,8 @@ impl<'a> Converter<'a> {
             .value(&directive.origin, directive.arg(0), &text))
     }
 
-    /// Returns a CEL expression for the variable of an nginx `map` that yields the request's `Origin` if the map lists it, and is empty
-    /// otherwise.
+    /// Returns a CEL expression for the variable of an nginx `map` that yields the request's
+    /// `Origin` if the map lists it, and is empty otherwise.
     fn mapped_origin(&mut self, resolved: &str) -> Option<String> {
         let variable = format!("${}", resolved.strip_prefix("$(")?.strip_suffix(')')?);
         let map = *self
@@ -217,7 +220,8 @@ impl<'a> Converter<'a> {
         ))
     }
 
-    /// Returns the headers that `add_header` adds to every response, and those that it adds only on success.
+    /// Returns the headers that `add_header` adds to every response, and those that it adds only on
+    /// success.
     fn added_headers(
         &mut self,
         requests: &RequestSet<'a>,
@@ -285,8 +289,9 @@ impl<'a> Converter<'a> {
         control
     }
 
-    /// Returns the response headers for static files (`files.headers`), for a route that serves the files of `requests` and forwards other
-    /// requests to the service of `behind`. The route itself has the headers of `behind`.
+    /// Returns the response headers for static files (`files.headers`), for a route that serves the
+    /// files of `requests` and forwards other requests to the service of `behind`. The route itself
+    /// has the headers of `behind`.
     pub(super) fn file_headers(
         &mut self,
         requests: &RequestSet<'a>,
@@ -346,9 +351,10 @@ impl<'a> Converter<'a> {
         own
     }
 
-    /// Reports each `add_header … always` that only one of two nginx locations has, when both are merged into one route. nginx sends
-    /// refusals with the headers of the first location, `guarded`, but the route has those of `named`, the named location that gets the
-    /// admitted requests.
+    /// Reports each `add_header … always` that only one of two nginx locations has, when both are
+    /// merged into one route. nginx sends refusals with the headers of the first location,
+    /// `guarded`, but the route has those of `named`, the named location that gets the admitted
+    /// requests.
     pub(super) fn note_headers_of_refusals(
         &mut self,
         guarded: &RequestSet<'a>,
@@ -369,8 +375,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Converts the directives of nginx's `headers-more` module, which add to those of outer blocks. Returns the headers that they set and
-    /// the names of those that they remove.
+    /// Converts the directives of nginx's `headers-more` module, which add to those of outer
+    /// blocks. Returns the headers that they set and the names of those that they remove.
     fn more_headers(
         &mut self,
         requests: &RequestSet<'a>,
@@ -413,7 +419,8 @@ impl<'a> Converter<'a> {
         (set, removed)
     }
 
-    /// Returns the route keys that apply to every response of a location, in addition to the `keys` of its action.
+    /// Returns the route keys that apply to every response of a location, in addition to the `keys`
+    /// of its action.
     pub(super) fn response_keys(&mut self, requests: &RequestSet<'a>, keys: &Keys) -> Keys {
         let [always, on_success] =
             self.added_headers(requests, keys.iter().any(|(key, _)| *key == "respond"));

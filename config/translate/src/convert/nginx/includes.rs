@@ -1,4 +1,5 @@
-//! Reads an nginx configuration file and all files that it includes, from disk or from the output of `nginx -T`.
+//! Reads an nginx configuration file and all files that it includes, from disk or from the output
+//! of `nginx -T`.
 
 use super::{
     glob::{NamePattern, is_pattern},
@@ -18,7 +19,8 @@ const FILES_MAX: usize = 20_000;
 /// The prefix of the line that precedes each file in the output of `nginx -T`.
 const SECTION: &str = "# configuration file ";
 
-/// Parses an nginx file and expands its includes. An `include` stays in the result only if its file is missing.
+/// Parses an nginx file and expands its includes. An `include` stays in the result only if its file
+/// is missing.
 pub(super) fn read(
     path: &Path,
     text: &str,
@@ -115,7 +117,8 @@ impl Reader<'_> {
         Ok(all)
     }
 
-    /// Returns the files that an `include` names. In a copy of nginx's directory, a path in `/etc/nginx` refers to the copied file.
+    /// Returns the files that an `include` names. In a copy of nginx's directory, a path in
+    /// `/etc/nginx` refers to the copied file.
     fn find(&self, written: &Path) -> Option<Vec<(PathBuf, String)>> {
         let copy = if self.sections.is_empty() {
             written.strip_prefix("/etc/nginx").ok()
@@ -141,7 +144,8 @@ impl Reader<'_> {
         None
     }
 
-    /// Returns the path and text of each file that matches `path`. Returns `None` if the file, or the directory of a pattern, is missing.
+    /// Returns the path and text of each file that matches `path`. Returns `None` if the file, or
+    /// the directory of a pattern, is missing.
     fn files_of(&self, path: &Path) -> Option<Vec<(PathBuf, String)>> {
         let paths = if is_pattern(path.strip_prefix(self.directory).unwrap_or(path).to_str()?) {
             self.matches(path)?
@@ -162,8 +166,8 @@ impl Reader<'_> {
             .collect()
     }
 
-    /// Returns the paths that a pattern matches, in nginx's order. `None` if the directory before its first wildcard is missing, or if
-    /// any directory cannot be read.
+    /// Returns the paths that a pattern matches, in nginx's order. `None` if the directory before
+    /// its first wildcard is missing, or if any directory cannot be read.
     fn matches(&self, pattern: &Path) -> Option<Vec<PathBuf>> {
         let start = pattern.ancestors().find(|start| {
             *start == self.directory

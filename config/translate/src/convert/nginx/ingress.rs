@@ -1,5 +1,6 @@
-//! Converts the nginx snippet annotations of Kubernetes Ingresses. The snippets are inserted into a `server` block like the one that
-//! ingress-nginx generates, which is then converted as if it came from an nginx configuration file.
+//! Converts the nginx snippet annotations of Kubernetes Ingresses. The snippets are inserted into a
+//! `server` block like the one that ingress-nginx generates, which is then converted as if it came
+//! from an nginx configuration file.
 
 use super::{
     Converter,
@@ -22,7 +23,8 @@ use std::{collections::BTreeMap, ops::Range};
 pub(crate) use super::forwarding::is_sent_to_auth;
 
 const SNIPPET_SIZE_MAX: usize = 64 << 10;
-/// The maximum number of routing rules converted from the nginx snippets of one Ingress host. Each rule is compared with all locations.
+/// The maximum number of routing rules converted from the nginx snippets of one Ingress host. Each
+/// rule is compared with all locations.
 const RULES_MAX: usize = 1_000;
 
 /// The variables that ingress-nginx sets in every location.
@@ -37,8 +39,8 @@ const ALIASES: [(&str, &str); 8] = [
     ("full_x_forwarded_for", "$proxy_add_x_forwarded_for"),
 ];
 
-/// The nginx directives that an Ingress snippet may not have: they name files or servers, or restrict access in a way that needs files or
-/// servers. With the argument `off` they are allowed.
+/// The nginx directives that an Ingress snippet may not have: they name files or servers, or
+/// restrict access in a way that needs files or servers. With the argument `off` they are allowed.
 const REFUSED: &str = "root alias try_files index types proxy_pass grpc_pass auth_request \
                        auth_basic auth_basic_user_file limit_req limit_conn listen server_name \
                        set_real_ip_from real_ip_header ssl_verify_client ssl_client_certificate \
@@ -46,8 +48,8 @@ const REFUSED: &str = "root alias try_files index types proxy_pass grpc_pass aut
                        proxy_ssl_certificate proxy_ssl_certificate_key \
                        proxy_ssl_trusted_certificate modsecurity";
 
-/// The nginx directives that have no effect in an Ingress snippet. They restrict no caller, and their counterparts in shoal, if any, apply
-/// to a whole listener or service.
+/// The nginx directives that have no effect in an Ingress snippet. They restrict no caller, and
+/// their counterparts in shoal, if any, apply to a whole listener or service.
 const WITHOUT_EFFECT: &str = "satisfy ssl_protocols underscores_in_headers proxy_cache \
                               proxy_next_upstream proxy_ssl_name auth_request_set";
 
@@ -58,18 +60,21 @@ pub(crate) type Snippet = (&'static str, String);
 #[derive(Clone, Default, Hash)]
 pub(crate) struct IngressServer {
     pub(crate) snippets: Vec<Snippet>,
-    /// The paths of the host. Those with regular expressions are in the order in which they are tried.
+    /// The paths of the host. Those with regular expressions are in the order in which they are
+    /// tried.
     pub(crate) locations: Vec<IngressLocation>,
 }
 
 /// One path of an Ingress.
 #[derive(Clone, Default, Hash)]
 pub(crate) struct IngressLocation {
-    /// The arguments of each nginx `location` that is generated for the Ingress path. A path of type Prefix has two locations.
+    /// The arguments of each nginx `location` that is generated for the Ingress path. A path of
+    /// type Prefix has two locations.
     pub(crate) patterns: Vec<Vec<String>>,
     pub(crate) variables: LocationVariables,
     pub(crate) snippets: Vec<Snippet>,
-    /// The regular expression and the replacement of the nginx `rewrite` that the `rewrite-target` annotation asks for.
+    /// The regular expression and the replacement of the nginx `rewrite` that the `rewrite-target`
+    /// annotation asks for.
     pub(crate) rewrite: Option<(String, String)>,
     pub(crate) is_grpc: bool,
 }
@@ -78,11 +83,13 @@ pub(crate) struct IngressLocation {
 #[derive(Clone, Default, Hash)]
 pub(crate) struct LocationVariables(pub(crate) Vec<(&'static str, String)>);
 
-/// One rule converted from the nginx snippets of an Ingress: a set of requests and how they are handled. The first matching rule wins.
+/// One rule converted from the nginx snippets of an Ingress: a set of requests and how they are
+/// handled. The first matching rule wins.
 #[derive(Clone, PartialEq, Hash, Debug)]
 pub(crate) struct SnippetRule {
-    /// The index of the Ingress path whose nginx location forwards the requests or, if none does, whose location they entered. `None` if
-    /// the directives of the `server` block itself handle them.
+    /// The index of the Ingress path whose nginx location forwards the requests or, if none does,
+    /// whose location they entered. `None` if the directives of the `server` block itself handle
+    /// them.
     pub(crate) location: Option<usize>,
     pub(crate) forwards: bool,
     /// The methods that the rule matches. Empty means all.
@@ -98,13 +105,14 @@ pub(crate) struct SnippetRule {
 }
 
 impl LocationVariables {
-    /// Substitutes the nginx variables in `text` whose values come from the Ingress. Variables that depend on the request become `$(name)`.
+    /// Substitutes the nginx variables in `text` whose values come from the Ingress. Variables that
+    /// depend on the request become `$(name)`.
     pub(crate) fn resolve(&self, text: &str) -> String {
         self.all().resolve(text)
     }
 
-    /// Converts the nginx variables in `text` into shoal placeholders. `captures` maps regex groups to the names of path captures. The
-    /// error names a variable that shoal lacks.
+    /// Converts the nginx variables in `text` into shoal placeholders. `captures` maps regex groups
+    /// to the names of path captures. The error names a variable that shoal lacks.
     pub(crate) fn template(
         &self,
         text: &str,
@@ -133,7 +141,8 @@ impl LocationVariables {
 }
 
 impl SnippetRule {
-    /// Whether this converted rule has a `path_regex`, or route settings that use a part of the request's path as a capture.
+    /// Whether this converted rule has a `path_regex`, or route settings that use a part of the
+    /// request's path as a capture.
     pub(crate) fn depends_on_path(&self) -> bool {
         self.path_regex.is_some()
             || self
@@ -143,16 +152,19 @@ impl SnippetRule {
     }
 }
 
-/// Generates the nginx directives of the `server` block for an Ingress host, and gives each a serial number.
+/// Generates the nginx directives of the `server` block for an Ingress host, and gives each a
+/// serial number.
 #[derive(Default)]
 struct Writer {
     serial: usize,
     differences: Vec<String>,
-    /// The reason why an nginx snippet of an Ingress was left out of the generated `server` block. `None` if none was.
+    /// The reason why an nginx snippet of an Ingress was left out of the generated `server` block.
+    /// `None` if none was.
     closed: Option<String>,
 }
 
-/// The result of generating one nginx location: the serial numbers of its directives, and the problems found in its snippets.
+/// The result of generating one nginx location: the serial numbers of its directives, and the
+/// problems found in its snippets.
 struct Written {
     serials: Range<usize>,
     differences: Vec<String>,
@@ -194,7 +206,8 @@ impl Writer {
         all
     }
 
-    /// Removes the nginx directives that have no effect in an Ingress snippet. Fails on a directive that a snippet may not have.
+    /// Removes the nginx directives that have no effect in an Ingress snippet. Fails on a directive
+    /// that a snippet may not have.
     fn sift(&mut self, directives: &mut Vec<Directive>) -> Result<(), String> {
         let is_among = |names: &str, directive: &Directive| {
             names
@@ -292,8 +305,9 @@ impl IngressServer {
         })
     }
 
-    /// Converts the nginx snippets of an Ingress host into routing rules. If `host` or `is_tls` is given, the rules are for requests with
-    /// that host or scheme. The error says why the conversion fails.
+    /// Converts the nginx snippets of an Ingress host into routing rules. If `host` or `is_tls` is
+    /// given, the rules are for requests with that host or scheme. The error says why the
+    /// conversion fails.
     pub(crate) fn rules(
         &self,
         host: Option<&str>,
@@ -417,8 +431,9 @@ fn snippet_rule(
 }
 
 impl<'a> Converter<'a> {
-    /// Converts the `proxy_pass` of an Ingress location into route keys, as [`Self::proxy`] does for nginx files. Returns only the keys
-    /// that a snippet asks for, and the location's index as `service`.
+    /// Converts the `proxy_pass` of an Ingress location into route keys, as [`Self::proxy`] does
+    /// for nginx files. Returns only the keys that a snippet asks for, and the location's index as
+    /// `service`.
     pub(super) fn proxy_of_ingress(&mut self, requests: &RequestSet<'a>, pass: &Directive) -> Keys {
         let path = self
             .sent_path(requests, pass, "", false)
@@ -458,8 +473,8 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// Returns the headers that an `auth-snippet` annotation sets, each with its resolved value. The error names a directive that is not
-/// supported there.
+/// Returns the headers that an `auth-snippet` annotation sets, each with its resolved value. The
+/// error names a directive that is not supported there.
 pub(crate) fn auth_headers(
     text: &str,
     variables: &LocationVariables,

@@ -1,4 +1,5 @@
-//! Finds the nginx location that handles a request: by its original path, by a path that `rewrite` has changed, or by name (`@name`).
+//! Finds the nginx location that handles a request: by its original path, by a path that `rewrite`
+//! has changed, or by name (`@name`).
 
 use super::{
     Converter,
@@ -15,7 +16,8 @@ use crate::convert::{
 use serde_json::json;
 use std::rc::Rc;
 
-/// The maximum number of internal redirects that are followed. Each can multiply the rules. nginx answers 500 after ten.
+/// The maximum number of internal redirects that are followed. Each can multiply the rules. nginx
+/// answers 500 after ten.
 const REDIRECTS_MAX: u8 = 4;
 
 impl<'a> Converter<'a> {
@@ -82,8 +84,9 @@ impl<'a> Converter<'a> {
         self.add_rule(requests, Keys::new(), rules);
     }
 
-    /// Records in `requests` what still applies after an internal redirect leaves an nginx location: the reasons why its routes must answer 503,
-    /// its body size limit and its conversion notes.
+    /// Records in `requests` what still applies after an internal redirect leaves an nginx
+    /// location: the reasons why its routes must answer 503, its body size limit and its conversion
+    /// notes.
     fn leave_location(&mut self, requests: &mut RequestSet<'a>) {
         requests.closed.extend(
             requests
@@ -163,8 +166,9 @@ impl<'a> Converter<'a> {
         self.add_rule(&inner, keys, rules);
     }
 
-    /// Continues the conversion in the named nginx location (`@name`) to which the directive `by` sends the requests. `guards` are the
-    /// access restrictions of the location that they leave, which still apply.
+    /// Continues the conversion in the named nginx location (`@name`) to which the directive `by`
+    /// sends the requests. `guards` are the access restrictions of the location that they leave,
+    /// which still apply.
     pub(super) fn enter_named(
         &mut self,
         requests: &RequestSet<'a>,
@@ -206,8 +210,8 @@ fn leads_to(directives: &[&Directive], paths: &Paths) -> bool {
     })
 }
 
-/// Reverses an nginx `rewrite` that replaces the path prefix of `requests` with that of `changed`. Returns the original request paths that it
-/// turns into `common`, a subset of the rewritten paths.
+/// Reverses an nginx `rewrite` that replaces the path prefix of `requests` with that of `changed`.
+/// Returns the original request paths that it turns into `common`, a subset of the rewritten paths.
 fn before_rewrite(requests: &RequestSet<'_>, changed: &Paths, common: &Paths) -> Option<Paths> {
     let (Paths::Prefix(old), Paths::Prefix(new)) = (&requests.paths, changed) else {
         return None;
@@ -220,7 +224,8 @@ fn before_rewrite(requests: &RequestSet<'_>, changed: &Paths, common: &Paths) ->
             Paths::Prefix(start)
         });
     };
-    // An expression that searches for something with a dot finds it in the rest, which is the same in both paths.
+    // An expression that searches for something with a dot finds it in the rest, which is the same
+    // in both paths.
     let searched = regex
         .trim_start_matches("(?i)")
         .strip_prefix(".*")

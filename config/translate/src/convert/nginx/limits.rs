@@ -8,7 +8,8 @@ use crate::convert::toml_text::{Keys, text};
 use serde_json::Value;
 
 impl<'a> Converter<'a> {
-    /// Defines a limit for each `limit_req` and `limit_conn` of a location, and returns their names.
+    /// Defines a limit for each `limit_req` and `limit_conn` of a location, and returns their
+    /// names.
     pub(super) fn limits(&mut self, requests: &RequestSet<'a>) -> Vec<Value> {
         let mut names = Vec::new();
         for limit in [
@@ -87,7 +88,8 @@ impl<'a> Converter<'a> {
         names
     }
 
-    /// Converts the key of a limit zone. nginx does not count a request whose key is empty, which a `map` can use to exempt callers.
+    /// Converts the key of a limit zone. nginx does not count a request whose key is empty, which a
+    /// `map` can use to exempt callers.
     fn limit_key(&mut self, requests: &RequestSet<'a>, zone: &Directive) -> Option<Keys> {
         let resolved = requests.resolve(zone.arg(0));
         let mut written = resolved.replace("$(", "${").replace(')', "}");
@@ -105,7 +107,8 @@ impl<'a> Converter<'a> {
                 .into();
             when = Some(self.is_not_empty(&requests.variables, &resolved)?);
         }
-        // shoal removes a forwarding header that a caller has sent, so a limit by it would count nothing.
+        // shoal removes a forwarding header that a caller has sent, so a limit by it would count
+        // nothing.
         let is_removed = |key: &String| {
             key.strip_prefix("header:")
                 .is_some_and(is_forwarding_header)

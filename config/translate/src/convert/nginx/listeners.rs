@@ -1,4 +1,5 @@
-//! Converts the `listen` directives of all nginx `server` blocks into shoal listeners, with their certificates and trusted proxies.
+//! Converts the `listen` directives of all nginx `server` blocks into shoal listeners, with their
+//! certificates and trusted proxies.
 
 use super::{
     Converter,
@@ -55,7 +56,8 @@ struct Socket<'a> {
 }
 
 impl<'a> Converter<'a> {
-    /// Converts the `listen` directives of all servers into listeners. Adds to `closed` why a server cannot be served as in nginx.
+    /// Converts the `listen` directives of all servers into listeners. Adds to `closed` why a
+    /// server cannot be served as in nginx.
     pub(super) fn listeners(
         &mut self,
         servers: &[Scope<'a>],

@@ -1,5 +1,6 @@
-//! Orders the locations of an nginx `server` block by precedence: exact matches, then the longest prefix if it has `^~`, then the first
-//! matching regular expression, and finally the longest prefix.
+//! Orders the locations of an nginx `server` block by precedence: exact matches, then the longest
+//! prefix if it has `^~`, then the first matching regular expression, and finally the longest
+//! prefix.
 
 use super::{
     Converter,
@@ -31,7 +32,8 @@ pub(super) enum Modifier {
     Prefix,
     /// The redirect that nginx makes from `/a` to a location `/a/` that has `proxy_pass`.
     AddsSlash,
-    /// A pseudo-location with the `server` block's own directives, for requests that match no location.
+    /// A pseudo-location with the `server` block's own directives, for requests that match no
+    /// location.
     Server,
 }
 
@@ -41,15 +43,18 @@ pub(super) struct Location<'a> {
     pub(super) directive: Option<&'a Directive>,
     pub(super) modifier: Modifier,
     pub(super) paths: Paths,
-    /// The path of a location without a regular expression. `proxy_pass` and `alias` replace this prefix.
+    /// The path of a location without a regular expression. `proxy_pass` and `alias` replace this
+    /// prefix.
     pub(super) start: Option<String>,
-    /// The value of each regular expression group, by its number or name, as a template over the captures of `paths`.
+    /// The value of each regular expression group, by its number or name, as a template over the
+    /// captures of `paths`.
     pub(super) captures: BTreeMap<String, String>,
     pub(super) scope: Scope<'a>,
     pub(super) comments: Vec<Comment>,
     pub(super) closed: Vec<String>,
-    /// Whether the route for this nginx location answers 503 and matches more paths than the location does in nginx. The location's
-    /// converted settings must then not be written as comments that a user could enable.
+    /// Whether the route for this nginx location answers 503 and matches more paths than the
+    /// location does in nginx. The location's converted settings must then not be written as
+    /// comments that a user could enable.
     pub(super) is_too_wide: bool,
 }
 
@@ -98,8 +103,9 @@ impl<'a> Converter<'a> {
             .cloned()
     }
 
-    /// Returns the nginx locations within `outer` in order of precedence, with `outer` last. `expressions` are the regex locations of
-    /// enclosing blocks, which nginx tries after those in `outer`.
+    /// Returns the nginx locations within `outer` in order of precedence, with `outer` last.
+    /// `expressions` are the regex locations of enclosing blocks, which nginx tries after those in
+    /// `outer`.
     fn ranked(&mut self, outer: Location<'a>, expressions: &[Location<'a>]) -> Vec<Location<'a>> {
         let mut own: Vec<Location<'a>> = Vec::new();
         for directive in outer.scope.own().all("location") {
@@ -137,7 +143,8 @@ impl<'a> Converter<'a> {
         }
         ranked.extend(own.extract_if(.., |it| it.modifier == Modifier::Exact));
 
-        // Expressions can stand once before most prefixes. They are repeated for those within a prefix that comes before them.
+        // Expressions can stand once before most prefixes. They are repeated for those within a
+        // prefix that comes before them.
         let is_strong = |it: &Location<'a>| {
             it.modifier == Modifier::BeforeExpressions || it.scope.own().one("location").is_some()
         };
@@ -174,7 +181,8 @@ impl<'a> Converter<'a> {
         ranked
     }
 
-    /// Narrows a location to those of its paths that are in `outer`. Returns `None` if there are none.
+    /// Narrows a location to those of its paths that are in `outer`. Returns `None` if there are
+    /// none.
     fn within(&mut self, mut location: Location<'a>, outer: &Paths) -> Option<Location<'a>> {
         let paths = match outer.common(&location.paths) {
             Common::None => return None,
@@ -194,8 +202,8 @@ impl<'a> Converter<'a> {
         Some(Location { paths, ..location })
     }
 
-    /// Converts a `location` directive. Returns several locations for a regular expression that lists strings, and none if no path reaches
-    /// it.
+    /// Converts a `location` directive. Returns several locations for a regular expression that
+    /// lists strings, and none if no path reaches it.
     fn location(&mut self, directive: &'a Directive, outer: &Location<'a>) -> Vec<Location<'a>> {
         let origin = &directive.origin;
         let joined = directive.args.concat();
@@ -290,8 +298,9 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// Whether any of the nginx `directives`, or one nested in them, refers to a capture group of the regular expression `pattern`. In a
-/// `rewrite`, `$1` and the like refer to its own pattern instead.
+/// Whether any of the nginx `directives`, or one nested in them, refers to a capture group of the
+/// regular expression `pattern`. In a `rewrite`, `$1` and the like refer to its own pattern
+/// instead.
 fn reads_groups(directives: &[Directive], pattern: &str) -> bool {
     directives.iter().any(|it| {
         let has_own = it.name() == "rewrite" && !pattern.contains('<');

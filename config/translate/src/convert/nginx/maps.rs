@@ -1,5 +1,5 @@
-//! Evaluates an nginx `map` during conversion if its value is the same for all requests. Otherwise splits the requests into subsets by the
-//! map entry that they match.
+//! Evaluates an nginx `map` during conversion if its value is the same for all requests. Otherwise
+//! splits the requests into subsets by the map entry that they match.
 
 use super::{
     Converter,
@@ -23,7 +23,8 @@ const NEVER_EMPTY: [&str; 7] = [
 ];
 
 pub(super) struct Entries<'a> {
-    /// The keys of a `map` with their values, in the order in which nginx tries them: strings first, then regular expressions.
+    /// The keys of a `map` with their values, in the order in which nginx tries them: strings
+    /// first, then regular expressions.
     pub(super) keys: Vec<(Comparison<'a>, &'a str)>,
     pub(super) default: &'a str,
 }
@@ -32,7 +33,8 @@ pub(super) fn variable_of(map: &Directive) -> String {
     values::variable_name(map.args.last().map_or("", String::as_str))
 }
 
-/// Reads the entries of a `map`. Returns `None` for `geo`, for names with wildcards, and for a missing included file.
+/// Reads the entries of a `map`. Returns `None` for `geo`, for names with wildcards, and for a
+/// missing included file.
 pub(super) fn entries(map: &Directive) -> Option<Entries<'_>> {
     let has_hostnames = map
         .block
@@ -130,9 +132,10 @@ impl<'a> Converter<'a> {
         is_early.then_some(resolved)
     }
 
-    /// Splits the requests of `requests` by the entries of the first nginx `map` whose variable occurs in the string `written`, so that the
-    /// variable has one value in each subset. Requests that get the map's default, if any, come last. Returns `None` if there is no such
-    /// map, or no route can distinguish its entries.
+    /// Splits the requests of `requests` by the entries of the first nginx `map` whose variable
+    /// occurs in the string `written`, so that the variable has one value in each subset. Requests
+    /// that get the map's default, if any, come last. Returns `None` if there is no such map, or no
+    /// route can distinguish its entries.
     pub(super) fn divide_by_map(
         &mut self,
         requests: &RequestSet<'a>,

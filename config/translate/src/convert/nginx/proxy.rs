@@ -1,4 +1,5 @@
-//! Converts nginx's `proxy_pass` and related directives: the path sent to the endpoint, timeouts, caching, and the rewriting of responses.
+//! Converts nginx's `proxy_pass` and related directives: the path sent to the endpoint, timeouts,
+//! caching, and the rewriting of responses.
 
 use super::{
     Converter,
@@ -10,7 +11,8 @@ use super::{
 use crate::convert::toml_text::Keys;
 use serde_json::{Map, Value, json};
 
-/// The argument of nginx's `proxy_pass` or `grpc_pass`, with known variables substituted, split into scheme, authority and URI.
+/// The argument of nginx's `proxy_pass` or `grpc_pass`, with known variables substituted, split
+/// into scheme, authority and URI.
 pub(super) struct Destination<'t> {
     /// The scheme of the destination. Empty if an environment variable contains it.
     pub(super) scheme: &'t str,
@@ -19,7 +21,8 @@ pub(super) struct Destination<'t> {
 }
 
 impl<'t> Destination<'t> {
-    /// Parses the argument of `proxy_pass` or `grpc_pass`. Returns `None` if the host depends on the request or comes with a password.
+    /// Parses the argument of `proxy_pass` or `grpc_pass`. Returns `None` if the host depends on
+    /// the request or comes with a password.
     pub(super) fn parse(text: &'t str) -> Option<Self> {
         let (scheme, rest) = text
             .split_once("://")
@@ -219,8 +222,9 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Returns the route keys that rewrite paths in the endpoint's redirects and cookies. By default nginx rewrites only a `Location` with
-    /// the host name from `proxy_pass`, so that default applies (`by_default`) only if the endpoint receives that name.
+    /// Returns the route keys that rewrite paths in the endpoint's redirects and cookies. By
+    /// default nginx rewrites only a `Location` with the host name from `proxy_pass`, so that
+    /// default applies (`by_default`) only if the endpoint receives that name.
     pub(super) fn rewritten_links(
         &mut self,
         requests: &RequestSet<'a>,

@@ -1,4 +1,5 @@
-//! A set of requests that take the same branches through an nginx `server` block, with the directives and variables in effect so far.
+//! A set of requests that take the same branches through an nginx `server` block, with the
+//! directives and variables in effect so far.
 
 use super::{
     deferred::Computation,
@@ -14,11 +15,14 @@ use std::rc::Rc;
 
 #[derive(Clone)]
 pub(super) struct RequestSet<'a> {
-    /// The nginx location that the request's original path selects. The generated route is named after it.
+    /// The nginx location that the request's original path selects. The generated route is named
+    /// after it.
     pub(super) entry: Rc<Location<'a>>,
-    /// The nginx location that the requests are in. It differs from `entry`, the first one, after an internal redirect.
+    /// The nginx location that the requests are in. It differs from `entry`, the first one, after
+    /// an internal redirect.
     pub(super) location: Rc<Location<'a>>,
-    /// The directives in effect: those of the location, and of an `if` or `limit_except` that applies.
+    /// The directives in effect: those of the location, and of an `if` or `limit_except` that
+    /// applies.
     pub(super) scope: Scope<'a>,
     pub(super) variables: Variables,
     pub(super) paths: Paths,
@@ -26,9 +30,11 @@ pub(super) struct RequestSet<'a> {
     pub(super) methods: Vec<String>,
     pub(super) headers: Map<String, Value>,
     pub(super) query: Map<String, Value>,
-    /// The tests of headers and query parameters that these requests fail, because earlier rules took the requests that pass.
+    /// The tests of headers and query parameters that these requests fail, because earlier rules
+    /// took the requests that pass.
     pub(super) failed: Vec<String>,
-    /// The path and query that nginx's `rewrite` has produced, with known variables substituted. A trailing `?` drops the caller's query.
+    /// The path and query that nginx's `rewrite` has produced, with known variables substituted. A
+    /// trailing `?` drops the caller's query.
     pub(super) target: Option<String>,
     pub(super) phase: Phase,
     /// The server's steps that no location has needed yet.
@@ -36,16 +42,20 @@ pub(super) struct RequestSet<'a> {
     /// The location for which such steps are running now.
     pub(super) entering: Option<Rc<Location<'a>>>,
     pub(super) pass: Option<&'a Directive>,
-    /// Whether the requests are within an nginx `if` or `limit_except` block that applies to them, which turns `try_files` off.
+    /// Whether the requests are within an nginx `if` or `limit_except` block that applies to them,
+    /// which turns `try_files` off.
     pub(super) is_within_condition: bool,
     /// The number of nginx internal redirects that the requests have gone through.
     pub(super) redirects: u8,
-    /// How often an nginx condition has split the requests, with both parts continuing to the next directive.
+    /// How often an nginx condition has split the requests, with both parts continuing to the next
+    /// directive.
     pub(super) forks: u8,
-    /// The route keys that restrict access in an nginx location that the requests have left by an internal redirect.
+    /// The route keys that restrict access in an nginx location that the requests have left by an
+    /// internal redirect.
     pub(super) earlier_guards: Keys,
     pub(super) earlier_size: Option<String>,
-    /// The CEL conditions that a request must meet so that none of the `if` blocks passed so far refuses it.
+    /// The CEL conditions that a request must meet so that none of the `if` blocks passed so far
+    /// refuses it.
     pub(super) required: Vec<String>,
     pub(super) comments: Vec<Comment>,
     pub(super) closed: Vec<String>,
@@ -56,7 +66,8 @@ pub(super) enum Phase {
     /// nginx searches for a location once the rewrite directives of the current block have run.
     Searching,
     InLocation,
-    /// A `break` has stopped the rewrite directives: the path was changed, and the request stays in this location.
+    /// A `break` has stopped the rewrite directives: the path was changed, and the request stays in
+    /// this location.
     AfterBreak,
 }
 
@@ -88,7 +99,8 @@ impl<'a> RequestSet<'a> {
         }
     }
 
-    /// Returns the same requests as they enter another nginx location, before its directives such as `if` and `rewrite` have run.
+    /// Returns the same requests as they enter another nginx location, before its directives such
+    /// as `if` and `rewrite` have run.
     pub(super) fn in_location(&self, location: &Rc<Location<'a>>) -> Self {
         Self {
             location: Rc::clone(location),
@@ -126,7 +138,8 @@ impl<'a> RequestSet<'a> {
         )
     }
 
-    /// Returns the paths that `$uri` may have now, or `None` if it depends on anything but the caller's path.
+    /// Returns the paths that `$uri` may have now, or `None` if it depends on anything but the
+    /// caller's path.
     pub(super) fn current_paths(&self) -> Option<Paths> {
         if self.target.is_none() {
             return Some(self.paths.clone());
@@ -154,7 +167,8 @@ impl<'a> RequestSet<'a> {
     }
 }
 
-/// Returns the pattern of the group `name` in `regex`, if it takes part in every match, has no nested groups and is case-sensitive.
+/// Returns the pattern of the group `name` in `regex`, if it takes part in every match, has no
+/// nested groups and is case-sensitive.
 fn group_of<'r>(regex: &'r str, name: &str) -> Option<&'r str> {
     let (inner, after) = regex
         .split_once(&format!("(?<{name}>"))?
@@ -170,8 +184,8 @@ fn group_of<'r>(regex: &'r str, name: &str) -> Option<&'r str> {
         .then_some(inner)
 }
 
-/// Rewrites the capture placeholders in `text`, such as `{rest}`, which refer to the path set `old`, so that they refer to its subset
-/// `new`.
+/// Rewrites the capture placeholders in `text`, such as `{rest}`, which refer to the path set
+/// `old`, so that they refer to its subset `new`.
 pub(super) fn rebased(text: &str, old: &Paths, new: &Paths) -> String {
     if old == new || !values::has_capture(text) {
         return text.into();

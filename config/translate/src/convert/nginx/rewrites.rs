@@ -1,4 +1,5 @@
-//! Converts nginx's `rewrite`: determines which request paths of a location it matches, and what it rewrites them to.
+//! Converts nginx's `rewrite`: determines which request paths of a location it matches, and what it
+//! rewrites them to.
 
 use super::{
     Converter,
@@ -18,13 +19,15 @@ use regex::Regex;
 use serde_json::{Map, json};
 use std::{collections::BTreeMap, rc::Rc, sync::LazyLock};
 
-/// The requests whose path matches a regular expression, split into subsets that each know the values of the expression's groups.
+/// The requests whose path matches a regular expression, split into subsets that each know the
+/// values of the expression's groups.
 pub(super) struct Matched<'a> {
     pub(super) parts: Vec<RequestSet<'a>>,
     pub(super) is_for_all: bool,
 }
 
-/// Recognizes patterns that consist of a prefix and one group for the rest: `^/api/(.*)$`, `^/api(/.*)$` and `^/api/?(.*)$`.
+/// Recognizes patterns that consist of a prefix and one group for the rest: `^/api/(.*)$`,
+/// `^/api(/.*)$` and `^/api/?(.*)$`.
 static START_AND_REST: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"^(\^?)((?:[\w/~@-]|\\[./-])*?)(/\?)?\((/?)\.\*\)\$?$").expect("it is valid")
 });
@@ -45,8 +48,8 @@ impl<'a> Converter<'a> {
         )
     }
 
-    /// Returns those requests of `requests` whose path matches the regular expression `pattern`. If no shoal route can match exactly those, the
-    /// error is a superset of their paths.
+    /// Returns those requests of `requests` whose path matches the regular expression `pattern`. If
+    /// no shoal route can match exactly those, the error is a superset of their paths.
     pub(super) fn matched(
         &mut self,
         requests: &RequestSet<'a>,
@@ -138,7 +141,8 @@ impl<'a> Converter<'a> {
         Ok(Matched { parts, is_for_all })
     }
 
-    /// Converts the nginx `rewrite` in `step`: adds routing rules for the requests whose path it changes, and returns the other requests.
+    /// Converts the nginx `rewrite` in `step`: adds routing rules for the requests whose path it
+    /// changes, and returns the other requests.
     pub(super) fn rewrite(
         &mut self,
         requests: RequestSet<'a>,
@@ -216,7 +220,8 @@ impl<'a> Converter<'a> {
         (!is_for_all).then_some(requests)
     }
 
-    /// Returns the route keys that replace the request's path with `target`, which has captures as placeholders and may have a query.
+    /// Returns the route keys that replace the request's path with `target`, which has captures as
+    /// placeholders and may have a query.
     pub(super) fn target_keys(
         &mut self,
         requests: &RequestSet<'a>,
@@ -301,14 +306,16 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// If the nginx regular expression `pattern` is a literal prefix followed by one group for the rest, returns the value of that group for
-/// the path template `path`. `None` if `pattern` has another form, or `path` does not begin with the prefix.
+/// If the nginx regular expression `pattern` is a literal prefix followed by one group for the
+/// rest, returns the value of that group for the path template `path`. `None` if `pattern` has
+/// another form, or `path` does not begin with the prefix.
 fn group_after_start(pattern: &str, path: &str) -> Option<String> {
     let found = START_AND_REST.captures(pattern)?;
     let rest = path
         .strip_prefix(&found[2].replace('\\', ""))
         .filter(|rest| rest.starts_with(&found[4]))?;
-    // Whether a slash follows may depend on the request. The replacement usually has one, and two are merged.
+    // Whether a slash follows may depend on the request. The replacement usually has one, and two
+    // are merged.
     let rest = if found.get(3).is_some() {
         rest.strip_prefix('/').unwrap_or(rest)
     } else {
@@ -317,8 +324,8 @@ fn group_after_start(pattern: &str, path: &str) -> Option<String> {
     Some(rest.into())
 }
 
-/// Converts a simple regular expression into path sets that routes can match without `path_regex`, each with the values of the groups.
-/// Returns `None` for other expressions.
+/// Converts a simple regular expression into path sets that routes can match without `path_regex`,
+/// each with the values of the groups. Returns `None` for other expressions.
 pub(super) fn plain_paths(
     pattern: &str,
     uses_groups: bool,
@@ -342,7 +349,8 @@ pub(super) fn plain_paths(
     )])
 }
 
-/// Strips the suffix that appends the caller's query from `target`. Returns `None` if there is no such suffix.
+/// Strips the suffix that appends the caller's query from `target`. Returns `None` if there is no
+/// such suffix.
 pub(super) fn without_own_query(target: &str) -> Option<&str> {
     [
         "$(is_args)$(args)",

@@ -1,4 +1,5 @@
-//! Looks up the directives in effect in an nginx block: its own, and those that it inherits from enclosing blocks.
+//! Looks up the directives in effect in an nginx block: its own, and those that it inherits from
+//! enclosing blocks.
 
 use super::{
     directives::{BlockKind, Treatment, treatment},
@@ -19,8 +20,8 @@ pub(super) struct Block<'a> {
 }
 
 impl<'a> Block<'a> {
-    /// Collects the directives of an nginx block that have to be converted. Records in `ledger` what becomes of all others, such as that
-    /// they are not needed or are lost.
+    /// Collects the directives of an nginx block that have to be converted. Records in `ledger`
+    /// what becomes of all others, such as that they are not needed or are lost.
     pub(super) fn read(directives: &'a [Directive], kind: BlockKind, ledger: &mut Ledger) -> Self {
         let mut block = Self::default();
         let earlier = ledger.take_reasons();
@@ -70,7 +71,8 @@ impl<'a> Block<'a> {
     }
 }
 
-/// A chain of nested nginx blocks, the outermost first, in which inherited directives are looked up.
+/// A chain of nested nginx blocks, the outermost first, in which inherited directives are looked
+/// up.
 #[derive(Clone)]
 pub(super) struct Scope<'a>(Vec<Rc<Block<'a>>>);
 
@@ -91,7 +93,8 @@ impl<'a> Scope<'a> {
         self.0.iter().map(Rc::as_ref)
     }
 
-    /// Returns the directives with these names from the innermost block that has any: one `add_header` cancels all inherited ones.
+    /// Returns the directives with these names from the innermost block that has any: one
+    /// `add_header` cancels all inherited ones.
     pub(super) fn all(&self, names: &[&str]) -> Vec<&'a Directive> {
         let of = |block: &Rc<Block<'a>>| {
             names

@@ -1,4 +1,5 @@
-//! Determines which hosts each nginx `server` block serves on each listener, and generates the block's routes for those hosts.
+//! Determines which hosts each nginx `server` block serves on each listener, and generates the
+//! block's routes for those hosts.
 
 use super::{
     Converter,
@@ -20,7 +21,8 @@ use std::collections::BTreeMap;
 
 /// A group of listeners and hosts for whose requests an nginx `server` block yields the same rules.
 struct Audience {
-    /// The host names in this group. An empty string stands for all hosts that no nginx `server` block names.
+    /// The host names in this group. An empty string stands for all hosts that no nginx `server`
+    /// block names.
     hosts: Vec<String>,
     listeners: Vec<String>,
     rules: Vec<Rule>,
@@ -31,10 +33,11 @@ struct Audience {
 struct Hosts {
     names: Vec<String>,
     is_default: bool,
-    /// Whether the routes of a default server must list its host names instead of only matching all hosts, because other routes might
-    /// otherwise take those hosts.
+    /// Whether the routes of a default server must list its host names instead of only matching all
+    /// hosts, because other routes might otherwise take those hosts.
     needs_names: bool,
-    /// The reasons why some host names of other nginx servers could not be determined. Their requests would reach the default server.
+    /// The reasons why some host names of other nginx servers could not be determined. Their
+    /// requests would reach the default server.
     unknown: Vec<String>,
 }
 
@@ -148,8 +151,9 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Converts an nginx `server` block once for each listener and, if its directives read the host (`reads_host`), for each host.
-    /// Listeners and hosts that yield the same rules are merged into one group.
+    /// Converts an nginx `server` block once for each listener and, if its directives read the host
+    /// (`reads_host`), for each host. Listeners and hosts that yield the same rules are merged into
+    /// one group.
     fn audiences<'l>(
         &mut self,
         server: &Scope<'a>,
@@ -216,7 +220,8 @@ impl<'a> Converter<'a> {
         all
     }
 
-    /// Adds to `asked` the hosts that an nginx `if` or `map` in `directives` compares with. Returns whether any of them reads the host.
+    /// Adds to `asked` the hosts that an nginx `if` or `map` in `directives` compares with. Returns
+    /// whether any of them reads the host.
     fn add_asked_hosts(
         &self,
         directives: &[Directive],
@@ -274,7 +279,8 @@ impl<'a> Converter<'a> {
         reads_host
     }
 
-    /// Returns the rules for a server with `ssl_reject_handshake`. Its requests can still arrive on a connection for another name.
+    /// Returns the rules for a server with `ssl_reject_handshake`. Its requests can still arrive on
+    /// a connection for another name.
     fn rejecting_rules(&mut self, server: &Scope<'a>) -> Vec<Rule> {
         let requests = super::requests::RequestSet::new(
             &std::rc::Rc::new(super::locations::Location::of_server(server)),
@@ -338,8 +344,9 @@ fn are_alike(a: &[Rule], b: &[Rule]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(is_same)
 }
 
-/// Returns the hosts that each nginx `server` block gets on a listener. For each server, `names` has its host names, and `unnamed` the
-/// reasons why some are unknown. Each host in `asked`, which an `if` or `map` compares with, is listed for the server that gets it.
+/// Returns the hosts that each nginx `server` block gets on a listener. For each server, `names`
+/// has its host names, and `unnamed` the reasons why some are unknown. Each host in `asked`, which
+/// an `if` or `map` compares with, is listed for the server that gets it.
 fn hosts_on(
     listener: &Listener,
     names: &[Vec<String>],

@@ -8,8 +8,9 @@ use serde_json::{Map, Value, json};
 use std::net::Ipv4Addr;
 
 impl<'a> Converter<'a> {
-    /// Defines the shoal service for a `proxy_pass` and returns its name. `host` is the value for the service's `host` key. With `None`,
-    /// endpoints get the name in `proxy_pass` as their `Host` header.
+    /// Defines the shoal service for a `proxy_pass` and returns its name. `host` is the value for
+    /// the service's `host` key. With `None`, endpoints get the name in `proxy_pass` as their
+    /// `Host` header.
     pub(super) fn service(
         &mut self,
         requests: &RequestSet<'a>,

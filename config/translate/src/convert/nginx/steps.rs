@@ -1,4 +1,5 @@
-//! Interprets nginx's `if`, `set`, `rewrite`, `return` and `limit_except`, and makes a routing rule for each branch through them.
+//! Interprets nginx's `if`, `set`, `rewrite`, `return` and `limit_except`, and makes a routing rule
+//! for each branch through them.
 
 use super::{
     Converter,
@@ -28,11 +29,12 @@ pub(super) const STEPS: [&str; 7] = [
     "break",
 ];
 
-/// The maximum number of times that nginx conditions may split a set of requests. Each `if` that does not answer may double the number of
-/// routing rules.
+/// The maximum number of times that nginx conditions may split a set of requests. Each `if` that
+/// does not answer may double the number of routing rules.
 const FORKS_MAX: u8 = 5;
 
-/// The nginx directives that never refuse a request. An `if` block that has only these does not restrict access.
+/// The nginx directives that never refuse a request. An `if` block that has only these does not
+/// restrict access.
 const HARMLESS: [&str; 6] = [
     "add_header",
     "expires",
@@ -70,8 +72,8 @@ fn steps_of<'a>(block: &Block<'a>) -> Vec<&'a Directive> {
 }
 
 impl<'a> Converter<'a> {
-    /// Converts an nginx `server` block into routing rules, in order of precedence. `facts` has the variables whose values are known for
-    /// the requests, such as the scheme.
+    /// Converts an nginx `server` block into routing rules, in order of precedence. `facts` has the
+    /// variables whose values are known for the requests, such as the scheme.
     pub(super) fn server_rules(
         &mut self,
         server: &Scope<'a>,
@@ -111,8 +113,8 @@ impl<'a> Converter<'a> {
         rules
     }
 
-    /// Interprets the `if`, `set`, `rewrite`, `return` and `limit_except` directives of the current nginx block, once for each group of
-    /// methods, and adds the resulting routing rules.
+    /// Interprets the `if`, `set`, `rewrite`, `return` and `limit_except` directives of the current
+    /// nginx block, once for each group of methods, and adds the resulting routing rules.
     pub(super) fn run(&mut self, requests: &RequestSet<'a>, rules: &mut Vec<Rule>) {
         let has_steps =
             requests.phase == Phase::Searching || requests.location.modifier != Modifier::Server;
@@ -146,8 +148,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Interprets the nginx directives in `steps` (`if`, `set`, `rewrite`, `return` and the like) in order, and adds routing rules for all
-    /// requests of `requests`.
+    /// Interprets the nginx directives in `steps` (`if`, `set`, `rewrite`, `return` and the like)
+    /// in order, and adds routing rules for all requests of `requests`.
     pub(super) fn follow(
         &mut self,
         mut requests: RequestSet<'a>,
@@ -217,8 +219,9 @@ impl<'a> Converter<'a> {
         requests.comments.extend(self.ledger.take_comments());
     }
 
-    /// Converts the nginx `if` or `limit_except` in `step`. Adds routing rules for the requests that it fully converts, and returns the
-    /// requests that still have to go through the `later` directives.
+    /// Converts the nginx `if` or `limit_except` in `step`. Adds routing rules for the requests
+    /// that it fully converts, and returns the requests that still have to go through the `later`
+    /// directives.
     fn condition(
         &mut self,
         mut requests: RequestSet<'a>,
@@ -311,8 +314,9 @@ impl<'a> Converter<'a> {
         Some(requests)
     }
 
-    /// Adds routing rules for both the requests that meet an nginx condition and those that do not. If the first kind ends at a `return` in
-    /// the block, the others are returned instead, to continue with the next directive.
+    /// Adds routing rules for both the requests that meet an nginx condition and those that do not.
+    /// If the first kind ends at a `return` in the block, the others are returned instead, to
+    /// continue with the next directive.
     fn fork(
         &mut self,
         divided: Divided<'a>,
@@ -349,8 +353,8 @@ impl<'a> Converter<'a> {
         None
     }
 
-    /// Adds routing rules for one branch of the `if` or `limit_except` in `step`. `holds` says whether its condition is true for the
-    /// requests of `requests`.
+    /// Adds routing rules for one branch of the `if` or `limit_except` in `step`. `holds` says
+    /// whether its condition is true for the requests of `requests`.
     fn branch(
         &mut self,
         mut requests: RequestSet<'a>,
@@ -380,7 +384,8 @@ impl<'a> Converter<'a> {
         None
     }
 
-    /// Tries to turn an `if` that refuses requests into a `require` condition of the route. Returns whether that succeeded.
+    /// Tries to turn an `if` that refuses requests into a `require` condition of the route. Returns
+    /// whether that succeeded.
     fn require(&mut self, requests: &mut RequestSet<'a>, step: &Directive) -> bool {
         let Some(condition) =
             Condition::of(step).and_then(|condition| self.unless(&requests.variables, condition))
@@ -406,7 +411,8 @@ impl<'a> Converter<'a> {
         rules: &mut Vec<Rule>,
     ) {
         let rule = self.rule(requests, keys);
-        // If nothing follows the start, `request.path` leaves out the slash before the rest, and nginx does not.
+        // If nothing follows the start, `request.path` leaves out the slash before the rest, and
+        // nginx does not.
         let path = rule
             .table
             .get("request.path")
@@ -516,8 +522,8 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// Drops from `rules`, the routing rules for a subset of requests, those that are redundant: `others`, the rules for all other requests,
-/// have the same effect in the same nginx location.
+/// Drops from `rules`, the routing rules for a subset of requests, those that are redundant:
+/// `others`, the rules for all other requests, have the same effect in the same nginx location.
 fn without_needless(rules: Vec<Rule>, others: &[Rule]) -> Vec<Rule> {
     let effects = |rules: &[Rule], position: usize| -> Vec<_> {
         let effect = |rule: &Rule| {

@@ -119,7 +119,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Reads one word, quoted or not. Within a word, `#` and `}` are ordinary characters, and so is `{` after `$`.
+    /// Reads one word, quoted or not. Within a word, `#` and `}` are ordinary characters, and so is
+    /// `{` after `$`.
     fn word(&mut self) -> Result<String, ConvertError> {
         let quote = self
             .rest
@@ -234,7 +235,8 @@ impl Parser<'_> {
     }
 }
 
-/// Parses a leading `{{ name }}` of Jinja or Go. Returns the name as an environment variable, and the number of bytes read.
+/// Parses a leading `{{ name }}` of Jinja or Go. Returns the name as an environment variable, and
+/// the number of bytes read.
 fn template_variable(text: &str) -> Option<(String, usize)> {
     let inner = text.strip_prefix("{{")?;
     let end = inner

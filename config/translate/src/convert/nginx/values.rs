@@ -9,10 +9,12 @@ use std::{
     sync::LazyLock,
 };
 
-/// The maximum length in bytes of a variable's value. Values can be built from each other, and so grow.
+/// The maximum length in bytes of a variable's value. Values can be built from each other, and so
+/// grow.
 const TEXT_MAX: usize = 16 << 10;
 
-/// The nginx variables that are merely informational, such as `$request_time`. A header that uses one can be left out of the conversion.
+/// The nginx variables that are merely informational, such as `$request_time`. A header that uses
+/// one can be left out of the conversion.
 const INFORMING: &str = "request_time msec time_iso8601 time_local hostname pid connection \
                          connection_requests server_addr server_protocol remote_port \
                          request_length upstream_addr upstream_status upstream_response_time \
@@ -26,23 +28,24 @@ static RESOLVED: LazyLock<Regex> =
 
 static GROUP: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\{g\d+\}").expect("it is valid"));
 
-/// The values of nginx variables for one set of requests. In a value, `$(name)` is a variable that depends on the request, and `{rest}` or
-/// `{g1}` is a part of its path.
+/// The values of nginx variables for one set of requests. In a value, `$(name)` is a variable that
+/// depends on the request, and `{rest}` or `{g1}` is a part of its path.
 #[derive(Clone, Default)]
 pub(super) struct Variables {
-    /// The known values of nginx variables by name: from `set`, from groups of regular expressions, and from each `map` whose value is
-    /// known.
+    /// The known values of nginx variables by name: from `set`, from groups of regular expressions,
+    /// and from each `map` whose value is known.
     values: BTreeMap<String, String>,
-    /// The known values of nginx variables that describe the request, such as `$scheme`. They are used only to evaluate conditions; header
-    /// values keep their placeholders.
+    /// The known values of nginx variables that describe the request, such as `$scheme`. They are
+    /// used only to evaluate conditions; header values keep their placeholders.
     pub(super) facts: BTreeMap<&'static str, String>,
-    /// A CEL expression for each nginx variable that an `if` sets for only some requests. `None` if the condition of the `if` cannot be
-    /// translated.
+    /// A CEL expression for each nginx variable that an `if` sets for only some requests. `None` if
+    /// the condition of the `if` cannot be translated.
     pub(super) computed: BTreeMap<String, Option<String>>,
 }
 
 impl Variables {
-    /// Sets an nginx variable to `value`, in which known variables are already substituted. A value that is too long counts as unknown.
+    /// Sets an nginx variable to `value`, in which known variables are already substituted. A value
+    /// that is too long counts as unknown.
     pub(super) fn set(&mut self, name: &str, value: &str) {
         let name = variable_name(name);
         if value.len() < TEXT_MAX {
@@ -64,7 +67,8 @@ impl Variables {
         self.computed.insert(key, expression);
     }
 
-    /// Sets the groups of a regular expression as variables. Each match replaces all numbered groups.
+    /// Sets the groups of a regular expression as variables. Each match replaces all numbered
+    /// groups.
     pub(super) fn set_groups(&mut self, groups: BTreeMap<String, String>) {
         self.values.retain(|name, _| name.parse::<u8>().is_err());
         self.values.extend(groups);
@@ -76,8 +80,8 @@ impl Variables {
         }
     }
 
-    /// Substitutes the known variables in `text`. Other nginx variables become `$(name)`, and template variables, which have capitals,
-    /// `${NAME}`.
+    /// Substitutes the known variables in `text`. Other nginx variables become `$(name)`, and
+    /// template variables, which have capitals, `${NAME}`.
     pub(super) fn resolve(&self, text: &str) -> String {
         let replacement = |found: &Captures<'_>| {
             let written = found
@@ -96,8 +100,8 @@ impl Variables {
         VARIABLE.replace_all(text, replacement).into_owned()
     }
 
-    /// Substitutes the known request properties (`facts`) for the variables of an nginx string, and returns the result if it is then the
-    /// same for all requests.
+    /// Substitutes the known request properties (`facts`) for the variables of an nginx string, and
+    /// returns the result if it is then the same for all requests.
     pub(super) fn known(&self, resolved: &str) -> Option<String> {
         let text = RESOLVED.replace_all(resolved, |found: &Captures<'_>| {
             self.facts
@@ -110,7 +114,8 @@ impl Variables {
     }
 }
 
-/// Turns the nginx variables in a string, written `$(name)`, into shoal placeholders. The error names a variable that has no placeholder.
+/// Turns the nginx variables in a string, written `$(name)`, into shoal placeholders. The error
+/// names a variable that has no placeholder.
 pub(super) fn placeholders(resolved: &str) -> Result<String, String> {
     let mut unknown = None;
     let text = RESOLVED.replace_all(resolved, |found: &Captures<'_>| {
@@ -128,7 +133,8 @@ pub(super) fn placeholders(resolved: &str) -> Result<String, String> {
     unknown.map_or(Ok(text.into_owned()), Err)
 }
 
-/// Returns the message that explains why an nginx variable could not be turned into a shoal placeholder.
+/// Returns the message that explains why an nginx variable could not be turned into a shoal
+/// placeholder.
 pub(super) fn why_refused(variable: &str) -> String {
     match placeholder(variable) {
         Some(_) => format!("a value with environment variables cannot also have `${variable}`"),
@@ -143,7 +149,8 @@ pub(super) fn variables_in(resolved: &str) -> impl Iterator<Item = &str> {
         .map(|found| &found.as_str()[2..found.len() - 1])
 }
 
-/// Returns the variable's name if a string consists of exactly one nginx variable, written `$(name)`.
+/// Returns the variable's name if a string consists of exactly one nginx variable, written
+/// `$(name)`.
 pub(super) fn only_variable(resolved: &str) -> Option<&str> {
     variables_in(resolved)
         .next()
@@ -167,7 +174,8 @@ pub(super) fn variable_name(written: &str) -> String {
     written.trim_start_matches('$').to_ascii_lowercase()
 }
 
-/// Returns the variables that `set` and similar directives assign. nginx treats them as empty until they are set.
+/// Returns the variables that `set` and similar directives assign. nginx treats them as empty until
+/// they are set.
 pub(super) fn assigned_variables(directives: &[Directive]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for directive in directives {
@@ -209,7 +217,8 @@ pub(super) fn only_informs(variable: &str) -> bool {
     INFORMING.split_whitespace().any(|known| known == variable)
 }
 
-/// Converts a string that consists of one nginx variable into the key of a limit or of hash balancing.
+/// Converts a string that consists of one nginx variable into the key of a limit or of hash
+/// balancing.
 pub(super) fn key(written: &str) -> Option<String> {
     match only_variable(&Variables::default().resolve(written))? {
         "binary_remote_addr" | "remote_addr" => Some("client_ip".into()),
@@ -257,7 +266,8 @@ pub(super) fn duration(text: &str) -> Option<Value> {
     milliseconds(text).map(crate::convert::toml_text::duration)
 }
 
-/// Parses an nginx size such as `8k` into bytes. Returns `u64::MAX` for 0, which turns the limit off.
+/// Parses an nginx size such as `8k` into bytes. Returns `u64::MAX` for 0, which turns the limit
+/// off.
 pub(super) fn bytes(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(
         text.find(|it: char| !it.is_ascii_digit())
@@ -287,7 +297,8 @@ pub(super) fn size(text: &str) -> Option<Value> {
     })
 }
 
-/// Whether the nginx string `written` refers to a capture group of the regular expression `pattern`.
+/// Whether the nginx string `written` refers to a capture group of the regular expression
+/// `pattern`.
 pub(super) fn reads_group(written: &str, pattern: &str) -> bool {
     let is_group = |name: &str| {
         name.parse::<u8>().is_ok() && pattern.contains('(')

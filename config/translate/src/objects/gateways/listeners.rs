@@ -1,4 +1,5 @@
-//! The listeners of a Gateway and of its ListenerSets: which are valid, which conflict, and which routes they admit.
+//! The listeners of a Gateway and of its ListenerSets: which are valid, which conflict, and which
+//! routes they admit.
 
 use crate::objects::{
     GATEWAY_GROUP, ObjectKey, ObjectKind,
@@ -27,13 +28,16 @@ pub(in crate::objects) struct Listener {
     pub(in crate::objects) kinds: Vec<ObjectKind>,
     /// The namespaces whose routes may attach, from `allowedRoutes.namespaces`.
     pub(in crate::objects) namespaces: NamespaceRule,
-    /// The name of the shoal listener (socket) that serves this Gateway listener's routes. `None` if they are not served.
+    /// The name of the shoal listener (socket) that serves this Gateway listener's routes. `None`
+    /// if they are not served.
     pub(in crate::objects) socket: Option<String>,
     /// The hosts of other listeners on the same port that fall within this listener's host name.
     pub(in crate::objects) narrower: Vec<String>,
-    /// Whether the listener has a host name and belongs to a ListenerSet outside the Gateway's namespace.
+    /// Whether the listener has a host name and belongs to a ListenerSet outside the Gateway's
+    /// namespace.
     pub(in crate::objects) is_of_team: bool,
-    /// The hosts of more specific listeners on the same port (`narrower`), without those of ListenerSets outside the Gateway's namespace.
+    /// The hosts of more specific listeners on the same port (`narrower`), without those of
+    /// ListenerSets outside the Gateway's namespace.
     pub(in crate::objects) narrower_of_gateway: Vec<String>,
     pub(super) certificates: Vec<CertificateFiles>,
     pub(super) client_ca: Option<PathBuf>,
@@ -43,7 +47,8 @@ pub(in crate::objects) struct Listener {
     pub(super) broken_renewal: Option<Problem>,
 }
 
-/// The listeners on each port of a Gateway, each as the index of its owner (the Gateway or a ListenerSet) and its index there.
+/// The listeners on each port of a Gateway, each as the index of its owner (the Gateway or a
+/// ListenerSet) and its index there.
 pub(super) type ListenersByPort = BTreeMap<u16, Vec<(usize, usize)>>;
 
 impl Listener {
@@ -153,8 +158,8 @@ impl Listener {
             .rfind(|note| note.reason == Reason::BrokenRenewal);
     }
 
-    /// Reads the CAs for client certificates on the listener's port. A port whose callers cannot be verified as the Gateway asks is not
-    /// served.
+    /// Reads the CAs for client certificates on the listener's port. A port whose callers cannot be
+    /// verified as the Gateway asks is not served.
     fn read_client_authorities(
         &mut self,
         (gateway, spec): (&ObjectKey, &GatewaySpec),
@@ -212,8 +217,9 @@ impl Listener {
             && (!self.is_tls || !self.certificates.is_empty())
     }
 
-    /// Returns the name of the shoal listener (socket) that serves this Gateway listener. It includes the TLS mode, so that connections
-    /// opened before a change of mode cannot reach the routes.
+    /// Returns the name of the shoal listener (socket) that serves this Gateway listener. It
+    /// includes the TLS mode, so that connections opened before a change of mode cannot reach the
+    /// routes.
     pub(super) fn socket_name(&self, gateway: &ObjectKey) -> String {
         let how = match (self.is_tls, &self.client_ca) {
             (false, _) => "",
@@ -278,8 +284,9 @@ impl Listener {
     }
 }
 
-/// Refuses the Gateway listeners that conflict with earlier ones, and assigns each remaining valid one the shoal listener (socket) that
-/// serves it. `groups` has the Gateway's own listeners first, then those of each ListenerSet.
+/// Refuses the Gateway listeners that conflict with earlier ones, and assigns each remaining valid
+/// one the shoal listener (socket) that serves it. `groups` has the Gateway's own listeners first,
+/// then those of each ListenerSet.
 pub(super) fn settle(
     gateway: &ObjectKey,
     groups: &mut [(&ObjectKey, Vec<Listener>)],
@@ -349,7 +356,8 @@ pub(super) fn settle(
     by_port
 }
 
-/// Whether the host pattern `outer` matches every host that `inner` matches. An empty pattern matches all hosts.
+/// Whether the host pattern `outer` matches every host that `inner` matches. An empty pattern
+/// matches all hosts.
 pub(in crate::objects) fn covers(outer: &str, inner: &str) -> bool {
     outer.is_empty()
         || outer == inner
@@ -358,8 +366,8 @@ pub(in crate::objects) fn covers(outer: &str, inner: &str) -> bool {
             .is_some_and(|suffix| inner.ends_with(suffix))
 }
 
-/// Whether `from` and `selector` of an `allowedRoutes` or `allowedListeners` rule admit a namespace. `own` is that of the object with the
-/// rule.
+/// Whether `from` and `selector` of an `allowedRoutes` or `allowedListeners` rule admit a
+/// namespace. `own` is that of the object with the rule.
 pub(in crate::objects) fn is_admitted(
     rule: &NamespaceRule,
     default: FromNamespaces,

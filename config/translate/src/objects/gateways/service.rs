@@ -1,5 +1,5 @@
-//! Plans the Kubernetes Service that exposes a Gateway. Its `targetPort`s record which ports of shoal's pods are assigned to the Gateway,
-//! so that all pods agree on them.
+//! Plans the Kubernetes Service that exposes a Gateway. Its `targetPort`s record which ports of
+//! shoal's pods are assigned to the Gateway, so that all pods agree on them.
 
 use crate::objects::{
     ObjectKey, ObjectKind, ObjectStore, items, members,
@@ -20,13 +20,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a freed port stays unused. A load balancer may still send a deleted Gateway's requests to it for a while.
+/// How long a freed port stays unused. A load balancer may still send a deleted Gateway's requests
+/// to it for a while.
 const REST: Duration = Duration::from_secs(600);
 
-/// The annotation that lists the labels and annotations shoal has written, so that it can remove them and leave those of others.
+/// The annotation that lists the labels and annotations shoal has written, so that it can remove
+/// them and leave those of others.
 const WRITTEN: &str = "shoal/written";
 
-/// Substrings of the names of those Service annotations by which cloud providers decide who can reach a load balancer.
+/// Substrings of the names of those Service annotations by which cloud providers decide who can
+/// reach a load balancer.
 const OF_REACH: [&str; 12] = [
     "source-ranges",
     "internal",
@@ -42,8 +45,8 @@ const OF_REACH: [&str; 12] = [
     "firewall",
 ];
 
-/// What a node remembers about the pod ports that it assigns to Kubernetes Gateways: which are in use, were freed recently, or could not be
-/// bound.
+/// What a node remembers about the pod ports that it assigns to Kubernetes Gateways: which are in
+/// use, were freed recently, or could not be bound.
 #[derive(Clone, Default)]
 pub(in crate::objects) struct PortHistory {
     claimed: BTreeSet<u16>,
@@ -56,7 +59,8 @@ pub(in crate::objects) struct PortHistory {
 
 pub(super) struct GatewayServices<'a> {
     settings: &'a GatewayApiSettings,
-    /// The existing Services of this GatewayClass that no Gateway has claimed so far. Those that remain at the end are deleted.
+    /// The existing Services of this GatewayClass that no Gateway has claimed so far. Those that
+    /// remain at the end are deleted.
     unused: BTreeMap<ObjectKey, Service>,
     /// For each target port on shoal's pods, the oldest Kubernetes Service that uses it.
     owners: BTreeMap<u16, ObjectKey>,
@@ -153,8 +157,9 @@ impl<'a> GatewayServices<'a> {
         self.unused.remove(&self.key(gateway));
     }
 
-    /// Plans the Kubernetes Service of a Gateway and returns its current state. If `ports` is empty, the Service stays as it is, and so
-    /// keeps its address. With `may_have_more`, which means that the Gateway may have unknown ListenerSets, no existing port is removed.
+    /// Plans the Kubernetes Service of a Gateway and returns its current state. If `ports` is
+    /// empty, the Service stays as it is, and so keeps its address. With `may_have_more`, which
+    /// means that the Gateway may have unknown ListenerSets, no existing port is removed.
     pub(super) fn of_gateway(
         &mut self,
         gateway: &ObjectKey,
@@ -192,7 +197,8 @@ impl<'a> GatewayServices<'a> {
         }
         let mut wanted = Vec::new();
         for port in &ports {
-            // Where the search begins differs between Gateways, so that two pods seldom choose one port at once.
+            // Where the search begins differs between Gateways, so that two pods seldom choose one
+            // port at once.
             let start = (stable_hash(&format!("{port} {name}"))
                 % u64::from(GatewayApiSettings::PORTS)) as usize;
             let free = || {
@@ -271,8 +277,9 @@ impl<'a> GatewayServices<'a> {
         state
     }
 
-    /// Returns the labels and annotations of a Gateway's Service. Annotations from shoal's configuration override the Gateway's, including
-    /// differently named ones about the same matter.
+    /// Returns the labels and annotations of a Gateway's Service. Annotations from shoal's
+    /// configuration override the Gateway's, including differently named ones about the same
+    /// matter.
     fn metadata(
         &self,
         gateway: &ObjectKey,
@@ -381,7 +388,8 @@ pub(in crate::objects) fn addresses_of(
         .take(16)
 }
 
-/// Returns the merge patch that turns the `present` Service into the desired one, or `None` if nothing differs.
+/// Returns the merge patch that turns the `present` Service into the desired one, or `None` if
+/// nothing differs.
 pub(in crate::objects) fn service_patch(wish: &Value, present: &Value) -> Option<Value> {
     let mut patch = wish.clone();
     let written: Value =

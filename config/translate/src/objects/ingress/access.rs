@@ -1,4 +1,5 @@
-//! Translates the Ingress annotations that restrict access: networks, limits, passwords and external authentication. None is ignored.
+//! Translates the Ingress annotations that restrict access: networks, limits, passwords and
+//! external authentication. None is ignored.
 
 use super::{
     annotations::{Annotations, own_secret},
@@ -29,9 +30,11 @@ pub(super) struct Access {
     basic: Option<Table>,
     external: Option<External>,
     files: ObjectFiles,
-    /// Whether the `auth` of `[defaults]` applies in addition to the Ingress's password, as ingress-nginx's `global-auth-url` does.
+    /// Whether the `auth` of `[defaults]` applies in addition to the Ingress's password, as
+    /// ingress-nginx's `global-auth-url` does.
     keeps_global_login: bool,
-    /// Whether the Ingress has `satisfy: any`, so that a caller needs to pass only one of its access checks.
+    /// Whether the Ingress has `satisfy: any`, so that a caller needs to pass only one of its
+    /// access checks.
     pub(super) is_any_enough: bool,
 }
 
@@ -80,7 +83,8 @@ impl Access {
         Ok(access)
     }
 
-    /// Whether the Ingress restricts access by networks, a password or an external authentication service.
+    /// Whether the Ingress restricts access by networks, a password or an external authentication
+    /// service.
     pub(super) fn restricts(&self) -> bool {
         !self.keys.entries.is_empty() || self.basic.is_some() || self.external.is_some()
     }
@@ -175,7 +179,8 @@ impl Access {
         Ok(())
     }
 
-    /// Returns the route keys that restrict access to a path under `host`, and defines the providers and limits that they name.
+    /// Returns the route keys that restrict access to a path under `host`, and defines the
+    /// providers and limits that they name.
     pub(super) fn keys(
         &self,
         (ingress, path): (&ObjectKey, &IngressPath),
@@ -256,8 +261,9 @@ impl Access {
     }
 }
 
-/// Returns the networks that are exempt from authentication. With `satisfy: any`, callers from the networks in `allow` need no credential,
-/// unless `deny` lists them too. All other callers can still get access with a credential.
+/// Returns the networks that are exempt from authentication. With `satisfy: any`, callers from the
+/// networks in `allow` need no credential, unless `deny` lists them too. All other callers can
+/// still get access with a credential.
 fn exempt_networks(lists: &Table) -> Result<Value, AnnotationError> {
     let read = |key: &str| {
         networks::parse(

@@ -38,8 +38,9 @@ impl AffinityCookie {
         (annotations.get("affinity") == Some("cookie")).then_some(Self { path, others })
     }
 
-    /// By default the cookie is for the Ingress's path, so that the Services of a host do not replace each other's. Of an expression, the
-    /// segments before its first special character count.
+    /// By default the cookie is for the Ingress's path, so that the Services of a host do not
+    /// replace each other's. Of an expression, the segments before its first special character
+    /// count.
     pub(super) fn attributes(&self, path: &IngressPath) -> String {
         let written = &path.path;
         let end = written

@@ -1,4 +1,5 @@
-//! Reads the ingress-nginx annotations of an Ingress, and reports those that the translation has not handled.
+//! Reads the ingress-nginx annotations of an Ingress, and reports those that the translation has
+//! not handled.
 
 use crate::objects::{
     ObjectKey, ObjectKind,
@@ -19,7 +20,8 @@ const RESTRICTING: [&str; 14] = [
     "waf", "jwt", "passthrough", "global-rate-limit", "app-protect", "policies",
 ];
 
-/// The annotations that shoal does not need, or that ingress-nginx itself ignores. An entry that ends in `-` is a name prefix.
+/// The annotations that shoal does not need, or that ingress-nginx itself ignores. An entry that
+/// ends in `-` is a name prefix.
 #[rustfmt::skip]
 const NEEDLESS: [&str; 33] = [
     "proxy-buffer-size", "proxy-buffering", "proxy-buffers-number", "proxy-busy-buffers-size",
@@ -33,7 +35,8 @@ const NEEDLESS: [&str; 33] = [
     "secure-backends", "websocket-services", "connection-proxy-header",
 ];
 
-/// The annotations of an Ingress. It records which have been read, so that the unhandled ones can be reported.
+/// The annotations of an Ingress. It records which have been read, so that the unhandled ones can
+/// be reported.
 pub(super) struct Annotations<'a> {
     all: &'a Texts,
     asked: RefCell<BTreeSet<&'static str>>,
@@ -47,7 +50,8 @@ impl<'a> Annotations<'a> {
         }
     }
 
-    /// Returns the trimmed value of an ingress-nginx annotation, and marks it as read. An empty value counts as missing.
+    /// Returns the trimmed value of an ingress-nginx annotation, and marks it as read. An empty
+    /// value counts as missing.
     pub(super) fn get(&self, name: &'static str) -> Option<&'a str> {
         self.asked.borrow_mut().insert(name);
         self.all
@@ -81,7 +85,8 @@ impl<'a> Annotations<'a> {
             .collect()
     }
 
-    /// Returns the `shoal/settings` annotation: the name of a ConfigMap with shoal's own settings for the Ingress.
+    /// Returns the `shoal/settings` annotation: the name of a ConfigMap with shoal's own settings
+    /// for the Ingress.
     pub(super) fn settings(&self) -> Option<&'a str> {
         self.all.get(SETTINGS_ANNOTATION).map(String::as_str)
     }
@@ -114,7 +119,8 @@ impl<'a> Annotations<'a> {
         self.written_aliases().into_iter().filter(is_name).collect()
     }
 
-    /// Returns the annotations that are meant for any nginx controller, each as domain, name and value.
+    /// Returns the annotations that are meant for any nginx controller, each as domain, name and
+    /// value.
     fn of_any_nginx(&self) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
         let all = self
             .all
@@ -137,7 +143,8 @@ impl<'a> Annotations<'a> {
         self.get("auth-tls-secret").is_some() && self.get("auth-tls-verify-client") != Some("off")
     }
 
-    /// Warns about the annotations that were never read. Returns `Err` if one of them may restrict access.
+    /// Warns about the annotations that were never read. Returns `Err` if one of them may restrict
+    /// access.
     pub(super) fn check_rest(&self, cx: &Context<'_>) -> Result<(), AnnotationError> {
         let asked = self.asked.borrow();
         for (domain, name, value) in self.of_any_nginx() {
@@ -180,7 +187,8 @@ fn restricts(name: &str) -> bool {
     RESTRICTING.iter().any(|part| name.contains(part))
 }
 
-/// Parses a reference to a Secret, `NAME` or `NAMESPACE/NAME`. A namespace other than that of the Ingress is an error.
+/// Parses a reference to a Secret, `NAME` or `NAMESPACE/NAME`. A namespace other than that of the
+/// Ingress is an error.
 pub(super) fn own_secret(
     ingress: &ObjectKey,
     annotation: &str,

@@ -1,4 +1,5 @@
-//! Translates the annotations of an Ingress into settings for all its paths. `access.rs` handles the annotations that restrict access.
+//! Translates the annotations of an Ingress into settings for all its paths. `access.rs` handles
+//! the annotations that restrict access.
 
 use super::{
     access::Access,
@@ -29,7 +30,8 @@ use config::{CertificateCheck, IngressSettings, RedirectEdit, documents::ObjectF
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The Ingress annotations that set a header, each with that header. Their values may have nginx variables.
+/// The Ingress annotations that set a header, each with that header. Their values may have nginx
+/// variables.
 const HEADERS: [(&str, &str); 2] = [
     ("upstream-vhost", "host"),
     ("x-forwarded-prefix", "x-forwarded-prefix"),
@@ -42,7 +44,8 @@ pub(super) struct Behaviour {
     files: ObjectFiles,
     rewrite: Option<String>,
     pub(super) variant: ServiceVariant,
-    /// The annotation name, header name and value of each header-setting annotation ([`HEADERS`]) that the Ingress has.
+    /// The annotation name, header name and value of each header-setting annotation ([`HEADERS`])
+    /// that the Ingress has.
     headers: Vec<(&'static str, &'static str, String)>,
     /// The redirect that an annotation asks for: the annotation's name, the status and the URL.
     redirect: Option<(&'static str, u64, String)>,
@@ -127,7 +130,8 @@ impl Behaviour {
             "deadlines",
             json!({ "connect": "5s", "first_byte": "60s", "idle": "60s" }),
         );
-        // ingress-nginx takes all ready pods in turn, whatever they have answered, and tries three of them.
+        // ingress-nginx takes all ready pods in turn, whatever they have answered, and tries three
+        // of them.
         if !variant.keys.has("balance") {
             variant.keys.set("balance", "round_robin");
         }
@@ -411,19 +415,22 @@ impl Behaviour {
         }
     }
 
-    /// Whether the `cors` key of the Ingress comes from ingress-nginx annotations, and not from `shoal/settings`.
+    /// Whether the `cors` key of the Ingress comes from ingress-nginx annotations, and not from
+    /// `shoal/settings`.
     pub(super) fn has_cors_of_nginx(&self) -> bool {
         self.keys.has("cors") && !self.settings.keys.has("cors")
     }
 
-    /// Returns the load balancing hash key from the `upstream-hash-by` annotation, for one Ingress path.
+    /// Returns the load balancing hash key from the `upstream-hash-by` annotation, for one Ingress
+    /// path.
     pub(super) fn hash_by(&self, ingress: &ObjectKey, path: &IngressPath) -> Option<String> {
         path.variables(ingress)
             .template(self.hash_by.as_ref()?, &BTreeMap::new())
             .ok()
     }
 
-    /// Returns what to replace in the pods' redirects and its replacement, with placeholders for nginx's variables.
+    /// Returns what to replace in the pods' redirects and its replacement, with placeholders for
+    /// nginx's variables.
     pub(super) fn redirect_edit(
         &self,
         ingress: &ObjectKey,

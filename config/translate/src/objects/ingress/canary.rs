@@ -1,5 +1,5 @@
-//! Translates canary Ingresses. Requests to a canary are subject to all the rules of the main Ingress. The canary is selected by header
-//! first, then by cookie, then by weight.
+//! Translates canary Ingresses. Requests to a canary are subject to all the rules of the main
+//! Ingress. The canary is selected by header first, then by cookie, then by weight.
 
 use super::{annotations::Annotations, find_backend, paths::IngressPath};
 use crate::{
@@ -36,8 +36,8 @@ struct CanaryChoice {
 }
 
 impl Canary {
-    /// Returns the oldest canary Ingress for a path, in the namespace of the main Ingress. As in ingress-nginx, one without a ready pod is
-    /// passed over.
+    /// Returns the oldest canary Ingress for a path, in the namespace of the main Ingress. As in
+    /// ingress-nginx, one without a ready pod is passed over.
     pub(super) fn of_path(
         all: &[Arc<Body>],
         main: &ObjectKey,
@@ -132,8 +132,8 @@ impl Canary {
         })
     }
 
-    /// Splits the requests of the last route in the configuration fragment `part` between that route's single service and the service of
-    /// the canary Ingress.
+    /// Splits the requests of the last route in the configuration fragment `part` between that
+    /// route's single service and the service of the canary Ingress.
     pub(super) fn add_to(
         &self,
         part: &mut PartDraft,

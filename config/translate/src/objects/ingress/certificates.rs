@@ -1,5 +1,5 @@
-//! Chooses the certificate for an Ingress host as ingress-nginx does: that of the `tls` entry that lists the host, or else another
-//! certificate of the same Ingress that is valid for the host.
+//! Chooses the certificate for an Ingress host as ingress-nginx does: that of the `tls` entry that
+//! lists the host, or else another certificate of the same Ingress that is valid for the host.
 
 use crate::objects::{
     ObjectKey, ObjectKind,
@@ -18,7 +18,8 @@ fn is_valid_for(name: &str, host: &str) -> bool {
             .is_some_and(|domain| host.split_once('.').is_some_and(|(_, own)| own == domain))
 }
 
-/// Chooses the certificate for a host of an Ingress and adds it to `outcome`. A host that gets none uses the listener's own.
+/// Chooses the certificate for a host of an Ingress and adds it to `outcome`. A host that gets none
+/// uses the listener's own.
 pub(super) fn add(
     ingress: &ObjectKey,
     host: &str,

@@ -1,5 +1,5 @@
-//! Translates the Ingress annotations `default-backend` and `custom-http-errors`. They configure a Service that answers while a path's
-//! backend has no pods, and that serves error pages.
+//! Translates the Ingress annotations `default-backend` and `custom-http-errors`. They configure a
+//! Service that answers while a path's backend has no pods, and that serves error pages.
 
 use super::{annotations::Annotations, paths::IngressPath};
 use crate::objects::{
@@ -77,7 +77,8 @@ impl CustomErrors {
         errors
     }
 
-    /// Applies the Ingress annotations `default-backend` and `custom-http-errors` to a route that forwards to the backend `own`.
+    /// Applies the Ingress annotations `default-backend` and `custom-http-errors` to a route that
+    /// forwards to the backend `own`.
     pub(super) fn apply(
         &self,
         (ingress, path): (&ObjectKey, &IngressPath),

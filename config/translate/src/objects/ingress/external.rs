@@ -1,4 +1,5 @@
-//! Translates the Ingress annotation `auth-url`: the external service that authenticates each caller, and the redirect to its login page.
+//! Translates the Ingress annotation `auth-url`: the external service that authenticates each
+//! caller, and the redirect to its login page.
 
 use super::annotations::Annotations;
 use crate::{
@@ -13,7 +14,8 @@ use crate::{
     },
 };
 
-/// Headers that authentication services use only for the URL to return to. Without them, they take it from `X-Original-URL`.
+/// Headers that authentication services use only for the URL to return to. Without them, they take
+/// it from `X-Original-URL`.
 const FOR_REDIRECTS: [&str; 5] = [
     "x-scheme",
     "x-auth-request-redirect",
@@ -24,7 +26,8 @@ const FOR_REDIRECTS: [&str; 5] = [
 
 pub(super) struct External {
     url: String,
-    /// The login URL from `auth-signin`, and the name of its query parameter for the URL to return to.
+    /// The login URL from `auth-signin`, and the name of its query parameter for the URL to return
+    /// to.
     login: Option<(String, String)>,
     headers: Vec<String>,
     snippet: Option<String>,
@@ -69,7 +72,8 @@ impl External {
         }))
     }
 
-    /// Whether `auth-url` or the login URL has an nginx variable whose value differs between the paths of an Ingress.
+    /// Whether `auth-url` or the login URL has an nginx variable whose value differs between the
+    /// paths of an Ingress.
     pub(super) fn depends_on_path(&self) -> bool {
         let mut addresses = self.login.iter().map(|(login, _)| login).chain([&self.url]);
         addresses.any(|address| {
@@ -80,7 +84,8 @@ impl External {
         })
     }
 
-    /// Returns the TOML table of the external authentication provider (`auth-url`) for the paths of one Ingress host.
+    /// Returns the TOML table of the external authentication provider (`auth-url`) for the paths of
+    /// one Ingress host.
     pub(super) fn table(
         &self,
         ingress: &ObjectKey,
@@ -152,8 +157,8 @@ impl External {
     }
 }
 
-/// Converts a resolved `auth-signin` into a provider's `login`. As in ingress-nginx, the URL to return to is appended unless `parameter` is
-/// already there.
+/// Converts a resolved `auth-signin` into a provider's `login`. As in ingress-nginx, the URL to
+/// return to is appended unless `parameter` is already there.
 pub(in crate::objects) fn login_address(resolved: &str, parameter: &str) -> String {
     let mut login = resolved
         .replace("$(http_host)", "$(host)")

@@ -1,5 +1,5 @@
-//! Combines the settings of all Ingresses that share a host. In ingress-nginx, some annotations of one Ingress apply to all paths of the
-//! host.
+//! Combines the settings of all Ingresses that share a host. In ingress-nginx, some annotations of
+//! one Ingress apply to all paths of the host.
 
 use super::{
     annotations::Annotations,
@@ -35,7 +35,8 @@ pub(in crate::objects) struct IngressHosts {
 pub(in crate::objects) struct HostFacts {
     /// The oldest Ingress that has the host.
     pub(super) first: Option<ObjectKey>,
-    /// The Ingresses that name the host but may not use it, each with the namespace that owns the host.
+    /// The Ingresses that name the host but may not use it, each with the namespace that owns the
+    /// host.
     pub(super) refused: Vec<(ObjectKey, Arc<str>)>,
     /// The host's aliases, under which all its paths are served.
     pub(super) aliases: Vec<String>,
@@ -46,7 +47,8 @@ pub(in crate::objects) struct HostFacts {
     pub(super) has_tls: bool,
     /// How many Ingresses of the host may restrict access, counted up to two.
     pub(super) guarded: usize,
-    /// The Ingresses that ask for an access restriction on the whole host which shoal does not support.
+    /// The Ingresses that ask for an access restriction on the whole host which shoal does not
+    /// support.
     pub(super) closers: Vec<ObjectKey>,
     pub(super) canaries: Vec<Arc<Body>>,
     pub(super) snippets: ServerSnippets,
@@ -58,7 +60,8 @@ enum Role {
     #[default]
     Main,
     Canary,
-    /// The Ingress serves only the paths of ACME challenges, and changes nothing for the other paths of its host.
+    /// The Ingress serves only the paths of ACME challenges, and changes nothing for the other
+    /// paths of its host.
     Solver,
 }
 
@@ -98,8 +101,8 @@ impl IngressHosts {
         }
     }
 
-    /// Updates the facts about all hosts from the Ingresses in `store`. `base` is the node's own configuration, whose routes also name
-    /// hosts.
+    /// Updates the facts about all hosts from the Ingresses in `store`. `base` is the node's own
+    /// configuration, whose routes also name hosts.
     pub(in crate::objects) fn update(
         &mut self,
         store: &ObjectStore,
@@ -156,7 +159,8 @@ impl IngressHosts {
         self.tls_listeners = with_tls.map(|listener| listener.name.clone()).collect();
     }
 
-    /// Adds an Ingress to the facts about `host`, and returns whether the Ingress may affect that host.
+    /// Adds an Ingress to the facts about `host`, and returns whether the Ingress may affect that
+    /// host.
     fn add(
         &mut self,
         host: &str,
@@ -201,8 +205,9 @@ impl IngressHosts {
         true
     }
 
-    /// Assigns the aliases of all hosts, and then the names that redirect to them with or without `www.`. A name that is itself an Ingress
-    /// host is skipped, and the oldest Ingress that asks for a name gets it.
+    /// Assigns the aliases of all hosts, and then the names that redirect to them with or without
+    /// `www.`. A name that is itself an Ingress host is skipped, and the oldest Ingress that asks
+    /// for a name gets it.
     fn add_further_names(&mut self, all: &Summaries<'_>) {
         let mut given = HashSet::new();
         for is_alias in [true, false] {
@@ -345,8 +350,9 @@ impl Summary {
         }
     }
 
-    /// Returns pairs of a host of the Ingress and another name for it: with `is_alias` an alias, and otherwise the host with `www.` added
-    /// or removed, if the Ingress asks for that name to be redirected.
+    /// Returns pairs of a host of the Ingress and another name for it: with `is_alias` an alias,
+    /// and otherwise the host with `www.` added or removed, if the Ingress asks for that name to be
+    /// redirected.
     fn further_names(&self, is_alias: bool) -> Vec<(&String, String)> {
         let mut hosts = self.hosts.iter().filter(|host| !host.is_empty());
         if is_alias {
@@ -376,7 +382,8 @@ pub(super) fn is_of_class(ingress: &Ingress, settings: &IngressSettings) -> bool
     class.map_or(settings.without_class, |class| **class == *settings.class)
 }
 
-/// Returns the distinct hosts of an Ingress. One with only a default backend matches every host, which is returned as an empty string.
+/// Returns the distinct hosts of an Ingress. One with only a default backend matches every host,
+/// which is returned as an empty string.
 pub(super) fn hosts_of(ingress: &Ingress) -> Vec<String> {
     let rules = &ingress.spec.rules;
     let is_for_all = rules.is_empty() && ingress.spec.default_backend.is_some();

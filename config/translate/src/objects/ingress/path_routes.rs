@@ -1,4 +1,5 @@
-//! Generates the routes for one Ingress path, or for the subset of its requests that an nginx snippet treats differently.
+//! Generates the routes for one Ingress path, or for the subset of its requests that an nginx
+//! snippet treats differently.
 
 use super::{
     FALLBACK_PRIORITY, HostName, IngressTranslation,
@@ -22,16 +23,17 @@ use config::shared_definitions::SharedDefinitions;
 use serde_json::json;
 use std::sync::Arc;
 
-/// The maximum number of attempts to build the configuration for an Ingress path. Each drops one more annotation that has an error and
-/// restricts no caller.
+/// The maximum number of attempts to build the configuration for an Ingress path. Each drops one
+/// more annotation that has an error and restricts no caller.
 const ATTEMPTS_MAX: usize = 8;
 
-/// The requests to an Ingress host for which one set of routes is made: those of one Ingress path, or those that one rule of an nginx
-/// snippet selects.
+/// The requests to an Ingress host for which one set of routes is made: those of one Ingress path,
+/// or those that one rule of an nginx snippet selects.
 pub(super) struct Placement<'p> {
     pub(super) id: String,
     pub(super) name: HostName<'p>,
-    /// The Ingress path of the requests. `None` for requests that a `server-snippet` answers by itself.
+    /// The Ingress path of the requests. `None` for requests that a `server-snippet` answers by
+    /// itself.
     pub(super) path: Option<&'p IngressPath>,
     pub(super) found: PathMatch,
     pub(super) rule: Option<&'p SnippetRule>,
@@ -165,7 +167,8 @@ impl IngressTranslation<'_, '_> {
         Ok(self.build_leniently(&mut part)?)
     }
 
-    /// Builds the configuration for an Ingress path, dropping the annotations that have an error and do not restrict access.
+    /// Builds the configuration for an Ingress path, dropping the annotations that have an error
+    /// and do not restrict access.
     fn build_leniently(&self, part: &mut PartDraft) -> Result<BuiltPart, PartError> {
         for _ in 1..ATTEMPTS_MAX {
             match part.build(self.key, self.cx) {
@@ -195,7 +198,8 @@ impl IngressTranslation<'_, '_> {
         part.build(self.key, self.cx)
     }
 
-    /// Adds the routes that redirect an Ingress path to https, and to the same path with a trailing slash.
+    /// Adds the routes that redirect an Ingress path to https, and to the same path with a trailing
+    /// slash.
     fn add_redirects(
         &self,
         placement: &Placement<'_>,
@@ -224,8 +228,8 @@ impl IngressTranslation<'_, '_> {
         }
     }
 
-    /// Returns a route with the behaviour that ingress-nginx gives every location. With `skips_login`, it ignores the `auth` of
-    /// `[defaults]` unless that is locked.
+    /// Returns a route with the behaviour that ingress-nginx gives every location. With
+    /// `skips_login`, it ignores the `auth` of `[defaults]` unless that is locked.
     fn route_with_defaults(
         &self,
         placement: &Placement<'_>,
@@ -244,7 +248,8 @@ impl IngressTranslation<'_, '_> {
         if forwards && is_free("transparent") {
             pass_raw_paths(table, &is_free);
         } else {
-            // nginx takes `%2F` for a slash when it chooses a path. shoal does not, so it could lead around the rules of another Ingress.
+            // nginx takes `%2F` for a slash when it chooses a path. shoal does not, so it could
+            // lead around the rules of another Ingress.
             let is_alone = !forwards
                 || facts.guarded <= usize::from(self.outcome.has_own_guards)
                     && facts.converted.is_none();
@@ -268,7 +273,8 @@ impl IngressTranslation<'_, '_> {
             for (name, value) in told {
                 table.set_in("request.set", name, value);
             }
-            // CGI programs take `Proxy` for the address of their proxy, and pods trust the other two to come from the controller.
+            // CGI programs take `Proxy` for the address of their proxy, and pods trust the other
+            // two to come from the controller.
             table.set(
                 "request.remove",
                 vec![
@@ -291,7 +297,8 @@ impl IngressTranslation<'_, '_> {
     }
 }
 
-/// Makes a route pass the path to pods as the caller has sent it. The body size limit stays that of ingress-nginx.
+/// Makes a route pass the path to pods as the caller has sent it. The body size limit stays that of
+/// ingress-nginx.
 fn pass_raw_paths(table: &mut Table, is_free: &dyn Fn(&'static str) -> bool) {
     table.set("transparent", true);
     for (key, value) in [("above_root", "reject"), ("max_body", "1MiB")] {

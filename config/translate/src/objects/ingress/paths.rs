@@ -1,4 +1,5 @@
-//! Determines which requests an Ingress path matches, following how nginx chooses between the locations that ingress-nginx generates.
+//! Determines which requests an Ingress path matches, following how nginx chooses between the
+//! locations that ingress-nginx generates.
 
 use super::{FALLBACK_PRIORITY, annotations::Annotations, hosts::hosts_of, snippets};
 use crate::{
@@ -54,7 +55,8 @@ impl IngressPath {
             };
             paths.extend(hosts_of(ingress).into_iter().map(fallback));
         } else if answers_by_itself(ingress) {
-            // ingress-nginx applies the annotations to the location that a host has for all other paths.
+            // ingress-nginx applies the annotations to the location that a host has for all other
+            // paths.
             let bare: Vec<_> = hosts_of(ingress)
                 .into_iter()
                 .filter(|host| !host.is_empty() && paths.iter().all(|path| path.host != *host))
@@ -77,7 +79,8 @@ impl IngressPath {
         self.kind == PathType::Fallback
     }
 
-    /// Whether this is the path of an ACME challenge. Such a path is matched exactly, whatever its type is.
+    /// Whether this is the path of an ACME challenge. Such a path is matched exactly, whatever its
+    /// type is.
     pub(super) fn is_challenge(&self) -> bool {
         challenges::is_challenge(&self.path)
     }
@@ -124,16 +127,20 @@ fn answers_by_itself(ingress: &Ingress) -> bool {
 #[derive(Clone, Default)]
 pub(super) struct PathMatch {
     pub(super) keys: Table,
-    /// For an Ingress path with a trailing slash, such as `/a/`: the match for `/a`, if that is redirected to it.
+    /// For an Ingress path with a trailing slash, such as `/a/`: the match for `/a`, if that is
+    /// redirected to it.
     pub(super) without_slash: Option<Table>,
-    /// The names of the route's path captures, by group number in the Ingress path's regular expression.
+    /// The names of the route's path captures, by group number in the Ingress path's regular
+    /// expression.
     pub(super) captures: BTreeMap<String, String>,
-    /// Why the path cannot be matched exactly. If set, `keys` match more requests than the path would, and may only be used to refuse them.
+    /// Why the path cannot be matched exactly. If set, `keys` match more requests than the path
+    /// would, and may only be used to refuse them.
     pub(super) problem: Option<MatchError>,
 }
 
 impl PathMatch {
-    /// Returns the match for an Ingress path under `host`, which is the path's own host or an alias of it.
+    /// Returns the match for an Ingress path under `host`, which is the path's own host or an alias
+    /// of it.
     pub(super) fn of(written: &IngressPath, host: &str, is_regex: bool, cx: &Context<'_>) -> Self {
         let IngressPath { path, kind, .. } = written;
         let mut found = Self::default();
@@ -201,7 +208,8 @@ impl PathMatch {
         found
     }
 
-    /// Returns the route match for one snippet rule, on a host whose nginx snippets are converted together instead of path by path.
+    /// Returns the route match for one snippet rule, on a host whose nginx snippets are converted
+    /// together instead of path by path.
     pub(super) fn of_rule(host: &str, rule: &SnippetRule, priority: usize) -> Self {
         let regex = rule.path_regex.as_deref().unwrap_or("/(?<rest>.*)");
         let keys = Table::default()
@@ -215,8 +223,8 @@ impl PathMatch {
         .narrowed(rule, true)
     }
 
-    /// Narrows this path match to the methods, headers and query parameters of a rule from an nginx snippet. Only the last rule of a path
-    /// keeps the match for the redirect from `/a` to `/a/`.
+    /// Narrows this path match to the methods, headers and query parameters of a rule from an nginx
+    /// snippet. Only the last rule of a path keeps the match for the redirect from `/a` to `/a/`.
     pub(super) fn narrowed(&self, rule: &SnippetRule, is_last: bool) -> Self {
         let mut narrowed = self.clone();
         narrowed.without_slash.take_if(|_| !is_last);
@@ -243,7 +251,8 @@ impl PathMatch {
         narrowed
     }
 
-    /// Replaces `$1` to `$9` in a rewrite target with placeholders for the corresponding path captures.
+    /// Replaces `$1` to `$9` in a rewrite target with placeholders for the corresponding path
+    /// captures.
     pub(super) fn template(&self, target: &str) -> Result<String, AnnotationError> {
         let mut pieces = target.split('$');
         let mut template = literal_braces(pieces.next().unwrap_or_default());
@@ -267,7 +276,8 @@ fn literal_braces(text: &str) -> String {
         .replace(' ', "%20")
 }
 
-/// Encodes an Ingress path as a literal for `match`. nginx compares paths after it has decoded them.
+/// Encodes an Ingress path as a literal for `match`. nginx compares paths after it has decoded
+/// them.
 pub(super) fn literal(path: &str) -> String {
     literal_path(&encode(path))
 }

@@ -1,8 +1,9 @@
 //! Applies the nginx snippet annotations of a host's Ingresses to its paths.
 //!
-//! Most snippets treat all requests of a path alike, or distinguish them by method or header. Such snippets add settings and routes to that
-//! path. If a snippet reads the request path or contains a `location`, all paths of the host are converted together. Each route of the host
-//! then matches by a regular expression and has a priority.
+//! Most snippets treat all requests of a path alike, or distinguish them by method or header. Such
+//! snippets add settings and routes to that path. If a snippet reads the request path or contains a
+//! `location`, all paths of the host are converted together. Each route of the host then matches by
+//! a regular expression and has a priority.
 
 use super::{annotations::Annotations, paths::IngressPath};
 use crate::{
@@ -18,21 +19,24 @@ use crate::{
 use serde_json::Value;
 use std::{cmp::Reverse, collections::HashSet, sync::Arc};
 
-/// The rules converted from a host's nginx snippets, for requests with one scheme (HTTP or HTTPS) or with either.
+/// The rules converted from a host's nginx snippets, for requests with one scheme (HTTP or HTTPS)
+/// or with either.
 #[derive(Clone, Hash)]
 pub(super) struct RuleList {
     pub(super) is_tls: Option<bool>,
     pub(super) rules: Vec<SnippetRule>,
 }
 
-/// The rules for an Ingress host whose nginx snippets are converted together instead of path by path.
+/// The rules for an Ingress host whose nginx snippets are converted together instead of path by
+/// path.
 pub(super) struct ConvertedHost {
     /// A hash of all inputs that the nginx snippets of the Ingress host were converted from.
     fingerprint: u64,
-    /// For each generated nginx location: its Ingress, and its index among the paths of that Ingress.
+    /// For each generated nginx location: its Ingress, and its index among the paths of that
+    /// Ingress.
     pub(super) paths: Vec<(ObjectKey, usize)>,
-    /// The routing rules converted from nginx snippets, for the Ingress host and then for each alias. An error says why all paths refuse
-    /// requests.
+    /// The routing rules converted from nginx snippets, for the Ingress host and then for each
+    /// alias. An error says why all paths refuse requests.
     pub(super) lists: Vec<Result<Vec<RuleList>, MatchError>>,
 }
 
@@ -62,8 +66,9 @@ impl ServerSnippets {
             .collect()
     }
 
-    /// Returns the nginx location for an Ingress path with its snippets. Server snippets of the namespace that named the host first apply
-    /// to all paths; those of another namespace apply only to its own paths.
+    /// Returns the nginx location for an Ingress path with its snippets. Server snippets of the
+    /// namespace that named the host first apply to all paths; those of another namespace apply
+    /// only to its own paths.
     fn location(
         &self,
         first: &ObjectKey,
@@ -93,8 +98,8 @@ impl ServerSnippets {
         }
     }
 
-    /// Converts the nginx snippets of one Ingress path into routing rules, on a host that is converted path by path. `None` if no snippet
-    /// applies to the path.
+    /// Converts the nginx snippets of one Ingress path into routing rules, on a host that is
+    /// converted path by path. `None` if no snippet applies to the path.
     pub(super) fn rules_of_path(
         &self,
         first: &ObjectKey,
@@ -110,7 +115,8 @@ impl ServerSnippets {
     }
 }
 
-/// Whether the nginx snippets of an Ingress depend on the request path, for example through a `rewrite` or a `location` block.
+/// Whether the nginx snippets of an Ingress depend on the request path, for example through a
+/// `rewrite` or a `location` block.
 pub(super) fn depend_on_path(annotations: &Annotations<'_>) -> bool {
     let snippet = |name| Vec::from_iter(annotations.get(name).map(|text| (name, text.to_string())));
     let location = IngressLocation {
@@ -173,7 +179,8 @@ pub(super) struct HostInputs<'a> {
 }
 
 impl ConvertedHost {
-    /// Converts the nginx snippets of all paths of an Ingress host together. Returns `earlier` if the inputs have not changed.
+    /// Converts the nginx snippets of all paths of an Ingress host together. Returns `earlier` if
+    /// the inputs have not changed.
     pub(super) fn of(inputs: &HostInputs<'_>, earlier: Option<&Arc<Self>>) -> Arc<Self> {
         let mut all = Vec::new();
         for (key, ingress) in inputs.ingresses {
@@ -235,7 +242,8 @@ impl ConvertedHost {
     }
 }
 
-/// Returns the arguments of each nginx `location` block that ingress-nginx generates for an Ingress path, such as `=` and `/a`.
+/// Returns the arguments of each nginx `location` block that ingress-nginx generates for an Ingress
+/// path, such as `=` and `/a`.
 fn patterns(path: &IngressPath, is_regex: bool) -> Vec<Vec<String>> {
     let text = &path.path;
     match path.kind {
@@ -252,8 +260,8 @@ fn patterns(path: &IngressPath, is_regex: bool) -> Vec<Vec<String>> {
     }
 }
 
-/// Returns the route settings of a snippet rule as a table. Headers get separate entries, so that an error in one response header drops
-/// only that header.
+/// Returns the route settings of a snippet rule as a table. Headers get separate entries, so that
+/// an error in one response header drops only that header.
 pub(super) fn keys_of(rule: &SnippetRule) -> Table {
     let mut table = Table::default();
     let mut open: Vec<(Vec<String>, &Value)> = rule

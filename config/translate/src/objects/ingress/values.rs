@@ -1,4 +1,5 @@
-//! Converts the values of Ingress annotations into route keys. A function returns `None` for a value that it cannot parse.
+//! Converts the values of Ingress annotations into route keys. A function returns `None` for a
+//! value that it cannot parse.
 
 use crate::objects::table::Table;
 use serde_json::json;
@@ -104,7 +105,8 @@ pub(in crate::objects) fn network(written: &str) -> String {
     )
 }
 
-/// Whether ingress-nginx accepts `text` as a CORS origin: `null`, or any scheme with a host that may begin with `*.` and have a port.
+/// Whether ingress-nginx accepts `text` as a CORS origin: `null`, or any scheme with a host that
+/// may begin with `*.` and have a port.
 pub(super) fn is_origin(text: &str) -> bool {
     let Some((scheme, host)) = text.split_once("://") else {
         return text == "null";

@@ -1,4 +1,5 @@
-//! Converts the ingress-nginx ConfigMap, whose settings apply to all Ingresses, into `[defaults]` and values for shoal's Helm chart.
+//! Converts the ingress-nginx ConfigMap, whose settings apply to all Ingresses, into `[defaults]`
+//! and values for shoal's Helm chart.
 
 use crate::{
     convert::nginx::ingress::LocationVariables,
@@ -14,7 +15,8 @@ use crate::{
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Prefixes of the ConfigMap keys that tune nginx itself, or its logs and traces. No caller notices them.
+/// Prefixes of the ConfigMap keys that tune nginx itself, or its logs and traces. No caller notices
+/// them.
 #[rustfmt::skip]
 const NEEDLESS: [&str; 44] = [
     "allow-snippet-annotations", "annotations-risk-level", "annotation-value-word-blocklist",
@@ -155,8 +157,8 @@ pub(super) fn convert(object: &Value) -> GlobalSettings {
     settings
 }
 
-/// Converts ingress-nginx's `global-auth-url` settings into an external authentication provider. Keys with an nginx variable that shoal
-/// lacks stay in `data`, unconverted.
+/// Converts ingress-nginx's `global-auth-url` settings into an external authentication provider.
+/// Keys with an nginx variable that shoal lacks stay in `data`, unconverted.
 fn login(data: &mut Data<'_>) -> Option<Table> {
     let url = data
         .0
@@ -244,7 +246,8 @@ fn read_defaults(data: &mut Data<'_>, defaults: &mut Table) {
 }
 
 impl GlobalSettings {
-    /// Converts the settings about trusted proxies. ingress-nginx believes every sender unless `proxy-real-ip-cidr` names some.
+    /// Converts the settings about trusted proxies. ingress-nginx believes every sender unless
+    /// `proxy-real-ip-cidr` names some.
     fn read_proxies(&mut self, data: &mut Data<'_>) {
         let networks = data.list("proxy-real-ip-cidr");
         let networks = if networks.is_empty() || networks == ["0.0.0.0/0"] {

@@ -14,7 +14,8 @@ use crate::{
     },
 };
 
-/// The deadline, in milliseconds (one day), that a route gets when its Gateway API rule disables a timeout by setting it to zero.
+/// The deadline, in milliseconds (one day), that a route gets when its Gateway API rule disables a
+/// timeout by setting it to zero.
 const UNBOUNDED_MS: u64 = 86_400_000;
 
 /// Converts a header modifier filter into route keys. `side` is `request` or `response`.
@@ -47,13 +48,15 @@ pub(super) fn redirect(filter: &Redirect, place: &Place<'_>, route: &mut RouteDr
         None if filter.scheme.is_some() => {}
         None => {
             table.set("redirect.port", place.port);
-            // A proxy in front may have ended TLS, and then the listener's usual port is not the caller's.
+            // A proxy in front may have ended TLS, and then the listener's usual port is not the
+            // caller's.
             route.extras.keeps_port = place.port == if place.is_tls { 443 } else { 80 };
         }
     }
 }
 
-/// Returns the path template of an HTTPRoute's redirect or rewrite filter, for one match of its rule.
+/// Returns the path template of an HTTPRoute's redirect or rewrite filter, for one match of its
+/// rule.
 pub(super) fn new_path(modifier: &PathModifier, of: &Match) -> Result<String, RuleError> {
     match (&*modifier.r#type, &of.prefix) {
         ("ReplaceFullPath", _) => Ok(literal_path(&modifier.replace_full_path)),
@@ -104,7 +107,8 @@ pub(super) fn cors(filter: &Cors, route: &mut RouteDraft) {
     table.set("cors.max_age", format!("{}s", filter.max_age.unwrap_or(5)));
 }
 
-/// Converts the timeouts of a rule into `deadlines`. `backendRequest` limits each attempt until its response begins.
+/// Converts the timeouts of a rule into `deadlines`. `backendRequest` limits each attempt until its
+/// response begins.
 pub(super) fn timeouts(written: &Timeouts, table: &mut Table) -> Result<(), RuleError> {
     let read = |text: &String| {
         milliseconds(text).ok_or_else(|| RuleError::InvalidDuration {

@@ -19,14 +19,15 @@ pub(super) struct Match {
     /// The method of the match followed by a space, or empty for any method.
     method: String,
     path: String,
-    /// For a prefix match, the path prefix without a trailing slash. `None` for other kinds of match.
+    /// For a prefix match, the path prefix without a trailing slash. `None` for other kinds of
+    /// match.
     pub(super) prefix: Option<String>,
     conditions: Table,
 }
 
 impl Match {
-    /// Returns the matches of a rule. A rule without matches takes all requests. `captures_rest` gives the rest after a prefix the name
-    /// [`REST`].
+    /// Returns the matches of a rule. A rule without matches takes all requests. `captures_rest`
+    /// gives the rest after a prefix the name [`REST`].
     pub(super) fn all_of(rule: &Rule, kind: ObjectKind, captures_rest: bool) -> Vec<Self> {
         let any = [RuleMatch::default()];
         let written = if rule.matches.is_empty() {
@@ -158,8 +159,8 @@ pub(super) fn is_for_challenges(rule: &Rule) -> bool {
     !rule.matches.is_empty() && rule.matches.iter().all(is_challenge)
 }
 
-/// Replaces the regular expressions of a route match, which may be invalid, with broader valid ones. The route then matches at least the
-/// same requests, with the same precedence.
+/// Replaces the regular expressions of a route match, which may be invalid, with broader valid
+/// ones. The route then matches at least the same requests, with the same precedence.
 pub(super) fn widen(table: &mut Table) {
     for entry in &mut table.entries {
         if entry.path == ["path_regex"] {
@@ -170,7 +171,8 @@ pub(super) fn widen(table: &mut Table) {
     }
 }
 
-/// Returns a regular expression for all paths that begin with the literal text at the start of `regex`.
+/// Returns a regular expression for all paths that begin with the literal text at the start of
+/// `regex`.
 fn starting_like(regex: &str) -> String {
     let mut depth = 0_i32;
     let mut has_alternatives = false;
@@ -208,7 +210,8 @@ fn starting_like(regex: &str) -> String {
     )
 }
 
-/// Escapes a path so that no part of it is read as a capture or a wildcard. Existing percent escapes stay.
+/// Escapes a path so that no part of it is read as a capture or a wildcard. Existing percent
+/// escapes stay.
 pub(in crate::objects) fn literal_path(path: &str) -> String {
     let escaped = path
         .split('%')

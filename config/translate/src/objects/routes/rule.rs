@@ -1,5 +1,6 @@
-//! Translates one HTTPRoute or GRPCRoute rule into a configuration fragment, for one group of listening sockets of a Gateway. A rule that
-//! cannot be served as written answers 500, so that no less specific rule gets its requests.
+//! Translates one HTTPRoute or GRPCRoute rule into a configuration fragment, for one group of
+//! listening sockets of a Gateway. A rule that cannot be served as written answers 500, so that no
+//! less specific rule gets its requests.
 
 use super::{
     Place, RuleProblems, filters,
@@ -57,8 +58,8 @@ impl From<SettingsError> for Closure {
 }
 
 impl RuleTranslation<'_, '_> {
-    /// Translates a rule of a Gateway API route and adds the configuration to the outcome. `tables` counts the routes made from the rule on
-    /// all sockets, for their ids.
+    /// Translates a rule of a Gateway API route and adds the configuration to the outcome. `tables`
+    /// counts the routes made from the rule on all sockets, for their ids.
     pub(super) fn run(mut self, tables: &mut usize) {
         let of_type = |kind: &str| {
             self.rule
@@ -153,8 +154,8 @@ impl RuleTranslation<'_, '_> {
         }
     }
 
-    /// Whether the Gateway API rule or one of its backends has a filter that may restrict access, that is, any filter not known to be
-    /// harmless.
+    /// Whether the Gateway API rule or one of its backends has a filter that may restrict access,
+    /// that is, any filter not known to be harmless.
     fn may_protect(&self) -> bool {
         const HARMLESS: [&str; 6] = [
             "RequestHeaderModifier",
@@ -176,8 +177,8 @@ impl RuleTranslation<'_, '_> {
             .any(|filter| !HARMLESS.contains(&&*filter.r#type))
     }
 
-    /// Whether the routes of the translated Gateway API rule `intended`, whose matches are invalid, would restrict access. Returns true if
-    /// that is uncertain.
+    /// Whether the routes of the translated Gateway API rule `intended`, whose matches are invalid,
+    /// would restrict access. Returns true if that is uncertain.
     fn protects(&self, mut intended: PartDraft) -> bool {
         for route in &mut intended.routes {
             matches::widen(&mut route.table);
@@ -192,8 +193,8 @@ impl RuleTranslation<'_, '_> {
         self.may_protect() && !intended.build(self.route, self.cx).is_ok_and(is_open)
     }
 
-    /// Builds configuration that refuses the requests of a Gateway API rule that cannot be served. `intended` has as much of the rule as
-    /// could be translated.
+    /// Builds configuration that refuses the requests of a Gateway API rule that cannot be served.
+    /// `intended` has as much of the rule as could be translated.
     fn close(
         &mut self,
         closure: Closure,
@@ -237,7 +238,8 @@ impl RuleTranslation<'_, '_> {
         problem
     }
 
-    /// Translates everything in a Gateway API rule except its matches into an unchecked shoal route.
+    /// Translates everything in a Gateway API rule except its matches into an unchecked shoal
+    /// route.
     fn action(&mut self, part: &mut PartDraft) -> Result<RouteDraft, Closure> {
         let table = Table::default()
             .with("auth", "none")
@@ -362,7 +364,8 @@ impl RuleTranslation<'_, '_> {
         Ok(Settings::read(self.route, &map.name, self.cx)?)
     }
 
-    /// Returns the name of the shoal service for a Gateway API `backendRef`, or why nothing is sent there.
+    /// Returns the name of the shoal service for a Gateway API `backendRef`, or why nothing is sent
+    /// there.
     fn service(
         &mut self,
         reference: &BackendRef,
@@ -415,7 +418,8 @@ impl RuleTranslation<'_, '_> {
         Ok(backend.define(&variant, part))
     }
 
-    /// Converts a mirror filter. Returns `None` if its backend is invalid; the rule is then served without mirroring.
+    /// Converts a mirror filter. Returns `None` if its backend is invalid; the rule is then served
+    /// without mirroring.
     fn mirror(&mut self, filter: &Mirror, part: &mut PartDraft) -> Option<Value> {
         let service = self.service(&filter.backend_ref, part).ok()?;
         let fraction = filter
@@ -431,7 +435,8 @@ impl RuleTranslation<'_, '_> {
     }
 }
 
-/// Writes the services and mirrors of a rule into `route`. Requests that fall to an invalid backend's weight get 500.
+/// Writes the services and mirrors of a rule into `route`. Requests that fall to an invalid
+/// backend's weight get 500.
 fn forward(
     backends: &[BackendRef],
     services: Vec<Result<String, BackendError>>,

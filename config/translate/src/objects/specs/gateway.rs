@@ -1,4 +1,5 @@
-//! The fields that shoal reads from GatewayClasses, Gateways, ListenerSets, ReferenceGrants and BackendTLSPolicies.
+//! The fields that shoal reads from GatewayClasses, Gateways, ListenerSets, ReferenceGrants and
+//! BackendTLSPolicies.
 
 use super::{Reference, Texts, route::ParentRef};
 
@@ -104,7 +105,8 @@ specs! {
 
     pub(crate) struct GrantSpec {
         pub(crate) from: Vec<Reference>,
-        /// The objects that may be referred to. An entry without a name covers all objects of its kind.
+        /// The objects that may be referred to. An entry without a name covers all objects of its
+        /// kind.
         pub(crate) to: Vec<Reference>,
     }
 
@@ -140,7 +142,8 @@ pub(crate) enum FromNamespaces {
     All,
     Same,
     Selector,
-    /// No namespace is admitted. Values that later versions of the specification add are read as this, too.
+    /// No namespace is admitted. Values that later versions of the specification add are read as
+    /// this, too.
     #[serde(other)]
     None,
 }

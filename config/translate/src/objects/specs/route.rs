@@ -21,7 +21,8 @@ pub(crate) struct ParentRef {
 }
 
 impl ParentRef {
-    /// Returns the Gateway or ListenerSet that this reference names from `namespace`, or `None` for any other kind.
+    /// Returns the Gateway or ListenerSet that this reference names from `namespace`, or `None` for
+    /// any other kind.
     pub(in crate::objects) fn key(&self, namespace: &str) -> Option<ObjectKey> {
         let kind = match (
             self.group.as_deref().unwrap_or(GATEWAY_GROUP),
@@ -52,9 +53,11 @@ specs! {
         pub(crate) filters: Vec<Filter>,
         pub(crate) backend_refs: Vec<BackendRef>,
         pub(crate) timeouts: Timeouts,
-        /// The rule's retry settings. They are experimental in Gateway API, and shoal reports them without applying them.
+        /// The rule's retry settings. They are experimental in Gateway API, and shoal reports them
+        /// without applying them.
         pub(crate) retry: Option<Value>,
-        /// The rule's session persistence settings. They are experimental in Gateway API, and shoal reports them without applying them.
+        /// The rule's session persistence settings. They are experimental in Gateway API, and shoal
+        /// reports them without applying them.
         pub(crate) session_persistence: Option<Value>,
     }
 

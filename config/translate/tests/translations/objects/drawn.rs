@@ -1,6 +1,7 @@
-//! A randomised test in which three namespaces create, edit and delete Kubernetes objects, while shoal's pods are replaced and the API
-//! server fails. Three invariants are checked after each step: protected paths stay protected ("access"), namespaces keep their hosts
-//! ("teams"), and all pods serve and report the objects correctly ("truth").
+//! A randomised test in which three namespaces create, edit and delete Kubernetes objects, while
+//! shoal's pods are replaced and the API server fails. Three invariants are checked after each
+//! step: protected paths stay protected ("access"), namespaces keep their hosts ("teams"), and all
+//! pods serve and report the objects correctly ("truth").
 
 use super::{Site, http_route, ingresses::ingress};
 use crate::inputs::input_size;
@@ -48,7 +49,8 @@ enum Drawn {
     Open { alias: Option<&'static str> },
     /// An Ingress for the path `/admin`, with this access restriction.
     Admin(Guard),
-    /// An HTTPRoute with an unprotected rule, and a password-protected rule that matches `/admin/` by a regular expression.
+    /// An HTTPRoute with an unprotected rule, and a password-protected rule that matches `/admin/`
+    /// by a regular expression.
     Route { expression: &'static str },
     /// A ListenerSet for the host, with an open HTTPRoute.
     Listeners,
@@ -183,7 +185,8 @@ impl Run {
         }
     }
 
-    /// Simulates a new shoal pod, which lists all objects again and has no state from the previous pod.
+    /// Simulates a new shoal pod, which lists all objects again and has no state from the previous
+    /// pod.
     fn replace_pod(&mut self) {
         let site = &mut self.site;
         (site.store, site.translator) = (ObjectStore::default(), Translator::default());
@@ -193,8 +196,8 @@ impl Run {
             .for_each(|object| site.put(object));
     }
 
-    /// Simulates a shoal pod that starts while the API server refuses to list `kind`. The pod must not change the Services or statuses of
-    /// Gateways.
+    /// Simulates a shoal pod that starts while the API server refuses to list `kind`. The pod must
+    /// not change the Services or statuses of Gateways.
     fn start_pod_without(&mut self, kind: ObjectKind) {
         let site = &self.site;
         let mut store = ObjectStore::default();
@@ -216,7 +219,8 @@ impl Run {
         }
     }
 
-    /// Returns the Service or status that answers each host and path, on the listener for Ingresses and on the Gateway.
+    /// Returns the Service or status that answers each host and path, on the listener for Ingresses
+    /// and on the Gateway.
     fn answers(&mut self) -> BTreeMap<(&'static str, &'static str, &'static str), String> {
         let all = ["http://", ""].into_iter().flat_map(|door| {
             HOSTS
@@ -239,7 +243,8 @@ impl Run {
                 Some((of, Drawn::Open { alias })) if *of == host => *alias,
                 _ => None,
             };
-            // On a shared host, an older Ingress of another namespace may have the same path, but then that one's pods answer.
+            // On a shared host, an older Ingress of another namespace may have the same path, but
+            // then that one's pods answer.
             let targets = match drawn {
                 Drawn::Admin(Guard::None) | Drawn::Open { .. } | Drawn::Listeners => continue,
                 Drawn::Admin(_) => [Some(host), alias]

@@ -5,8 +5,8 @@ use crate::Files;
 use serde_json::{Value, json};
 use shoal_translate::objects::convert_objects;
 
-/// Builds an Ingress. Each entry of `paths` has `host/path`, the path type and the Service. An annotation name without a slash gets the
-/// ingress-nginx prefix.
+/// Builds an Ingress. Each entry of `paths` has `host/path`, the path type and the Service. An
+/// annotation name without a slash gets the ingress-nginx prefix.
 pub(super) fn ingress(
     name: &str,
     annotations: &[(&str, &str)],

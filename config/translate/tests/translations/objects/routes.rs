@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 const TO_WEB: &str = "[{backendRefs: [{name: web, port: 80}]}]";
 
-/// HTTPRoute rules that send `/admin` to the Service `api`, with the settings ConfigMap `admin`, and all other paths to `web`.
+/// HTTPRoute rules that send `/admin` to the Service `api`, with the settings ConfigMap `admin`,
+/// and all other paths to `web`.
 const WITH_SETTINGS: &str = "[{backendRefs: [{name: web, port: 80}]}, {matches: [{path: {value: \
                              /admin}}], backendRefs: [{name: api, port: 80}], filters: [{type: \
                              ExtensionRef, extensionRef: {group: '', kind: ConfigMap, name: \
@@ -340,7 +341,8 @@ const TARGETS: [&str; 6] = [
     "http://b.test/",
 ];
 
-/// Creates, updates or deletes one of five Kubernetes objects whose translations depend on each other. `what` selects the object.
+/// Creates, updates or deletes one of five Kubernetes objects whose translations depend on each
+/// other. `what` selects the object.
 fn change(site: &mut Site, (what, is_shop, is_a, is_present): (u8, bool, bool, bool)) {
     let namespace = if is_shop { "shop" } else { "blog" };
     let host = if is_a { "a.test" } else { "b.test" };

@@ -17,7 +17,8 @@ fn with_route() -> (Site, WritePlan) {
     (site, WritePlan::default())
 }
 
-/// Advances the clock by `seconds`, and returns the API server writes that are then due on a node with this `rank` among the writers.
+/// Advances the clock by `seconds`, and returns the API server writes that are then due on a node
+/// with this `rank` among the writers.
 fn due(site: &mut Site, plan: &mut WritePlan, rank: u32, seconds: u64) -> Vec<Write> {
     site.served();
     site.now += Duration::from_secs(seconds);

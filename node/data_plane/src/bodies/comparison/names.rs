@@ -1,20 +1,23 @@
-//! Distinguishes a service's own JSON field names from names that callers have chosen, such as map keys, when no OpenAPI document lists the
-//! fields.
+//! Distinguishes a service's own JSON field names from names that callers have chosen, such as map
+//! keys, when no OpenAPI document lists the fields.
 //!
-//! A name counts as a field if it looks like one, and has appeared in the responses to several different requests that did not contain it.
+//! A name counts as a field if it looks like one, and has appeared in the responses to several
+//! different requests that did not contain it.
 
 use cluster::stable_hash;
 use serde_json::Value;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In the responses to how many different mirrored requests a JSON field name must occur to count as a field of the service, and not as
-/// caller data such as a map key. While there have been fewer requests, it must occur for all.
+/// In the responses to how many different mirrored requests a JSON field name must occur to count
+/// as a field of the service, and not as caller data such as a map key. While there have been fewer
+/// requests, it must occur for all.
 const REQUESTS_NEEDED: usize = 3;
 
 /// The most JSON field names that are remembered from the responses to mirrored requests.
 const NAMES_MAX: usize = 5_000;
-/// The number of JSON field names at which collecting them from the responses to one mirrored request stops.
+/// The number of JSON field names at which collecting them from the responses to one mirrored
+/// request stops.
 const OF_ANSWER_MAX: usize = 1_000;
 
 type Requests = SmallVec<[u64; REQUESTS_NEEDED]>;
@@ -22,7 +25,8 @@ type Requests = SmallVec<[u64; REQUESTS_NEEDED]>;
 #[derive(Default)]
 pub(crate) struct CommonNames {
     requests: Requests,
-    /// For the hash of each JSON field name, the mirrored requests whose responses contained that name.
+    /// For the hash of each JSON field name, the mirrored requests whose responses contained that
+    /// name.
     seen: BTreeMap<u64, Requests>,
 }
 
@@ -49,7 +53,8 @@ fn hash(name: &[u8]) -> u64 {
 }
 
 impl SeenNames {
-    /// Collects the field names in the responses to one request. `sent` are the query, the headers and the body of the request.
+    /// Collects the field names in the responses to one request. `sent` are the query, the headers
+    /// and the body of the request.
     pub(crate) fn of<'a>(
         request: u64,
         sent: impl Iterator<Item = &'a [u8]>,

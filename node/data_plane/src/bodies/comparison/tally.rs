@@ -1,5 +1,5 @@
-//! Counts the response differences of one mirror on one node. Also decides when to repeat a request at the route's own service, to find
-//! differences that are only noise.
+//! Counts the response differences of one mirror on one node. Also decides when to repeat a request
+//! at the route's own service, to find differences that are only noise.
 
 use super::{
     Difference,
@@ -13,22 +13,26 @@ use std::{
     time::Instant,
 };
 
-/// The most differences that are counted separately. Beyond it, new differences of an operation count as one, at the path `**`.
+/// The most differences that are counted separately. Beyond it, new differences of an operation
+/// count as one, at the path `**`.
 const ROWS_MAX: usize = 1_000;
 
-/// The most clients that are listed for one difference between a service's and its mirror's responses.
+/// The most clients that are listed for one difference between a service's and its mirror's
+/// responses.
 const CLIENTS_MAX: usize = 20;
 
-/// How many times a difference in a mirror's responses is checked for noise, by repeating the request at the route's own service to see
-/// whether its responses vary too. From then on, one request in this many is checked.
+/// How many times a difference in a mirror's responses is checked for noise, by repeating the
+/// request at the route's own service to see whether its responses vary too. From then on, one
+/// request in this many is checked.
 const CHECKS: u64 = 20;
 
 #[derive(Default)]
 pub(crate) struct Tally {
-    /// The counts of the differences between a service's and its mirror's responses, by API operation and difference.
+    /// The counts of the differences between a service's and its mirror's responses, by API
+    /// operation and difference.
     rows: BTreeMap<(Arc<str>, Difference), Row>,
-    /// The JSON field names that occur in enough responses to be shown in reports; rarer ones may be caller data. `None` where an OpenAPI
-    /// document lists the fields.
+    /// The JSON field names that occur in enough responses to be shown in reports; rarer ones may
+    /// be caller data. `None` where an OpenAPI document lists the fields.
     names: Option<CommonNames>,
 }
 
@@ -36,12 +40,14 @@ struct Row {
     requests: u64,
     last: Instant,
     clients: BTreeMap<Arc<str>, u64>,
-    /// How many requests were repeated at the route's own service, to check whether this difference in the mirror's responses is noise.
+    /// How many requests were repeated at the route's own service, to check whether this difference
+    /// in the mirror's responses is noise.
     asked: u64,
-    /// How many checks for noise have given a result. A check repeats a mirrored request at the route's own service, to see whether its
-    /// responses also differ in this way.
+    /// How many checks for noise have given a result. A check repeats a mirrored request at the
+    /// route's own service, to see whether its responses also differ in this way.
     checked: u64,
-    /// How many repeated requests showed this difference between two responses of the route's own service.
+    /// How many repeated requests showed this difference between two responses of the route's own
+    /// service.
     noisy: u64,
 }
 
@@ -50,16 +56,17 @@ pub(crate) struct Compared<'a> {
     pub(crate) operation: &'a Arc<str>,
     pub(crate) client: Option<&'a Arc<str>>,
     pub(crate) differences: &'a BTreeSet<Difference>,
-    /// The hashed JSON field names in the compared responses. `None` where an OpenAPI document lists the fields.
+    /// The hashed JSON field names in the compared responses. `None` where an OpenAPI document
+    /// lists the fields.
     pub(crate) names: Option<SeenNames>,
-    /// Whether the mirrored request may be sent to the route's own service again, to check whether a difference is noise. That holds for
-    /// GET and HEAD.
+    /// Whether the mirrored request may be sent to the route's own service again, to check whether
+    /// a difference is noise. That holds for GET and HEAD.
     pub(crate) is_repeatable: bool,
 }
 
 impl Tally {
-    /// Counts the differences between one response and its mirror's. Returns whether to repeat the request at the route's own service, to
-    /// see whether they are noise.
+    /// Counts the differences between one response and its mirror's. Returns whether to repeat the
+    /// request at the route's own service, to see whether they are noise.
     pub(crate) fn add(
         &mut self,
         Compared {
@@ -102,8 +109,8 @@ impl Tally {
         is_check_due
     }
 
-    /// Records whether differences are noise. `found` are those of the mirror's response, and `own` those of a second response from the
-    /// route's own service.
+    /// Records whether differences are noise. `found` are those of the mirror's response, and `own`
+    /// those of a second response from the route's own service.
     pub(crate) fn add_check(
         &mut self,
         operation: &Arc<str>,
@@ -131,8 +138,8 @@ impl Tally {
         }
     }
 
-    /// Returns the counted differences in the mirror's responses. Several may have the same JSON path, because uncommon field names are
-    /// hidden.
+    /// Returns the counted differences in the mirror's responses. Several may have the same JSON
+    /// path, because uncommon field names are hidden.
     pub(crate) fn report(&self, now: Instant) -> impl Iterator<Item = DifferenceReport> {
         let shown = |step: &JsonStep| match (step, &self.names) {
             (JsonStep::Name(name), Some(common)) if !common.contains(name) => JsonStep::AnyName,

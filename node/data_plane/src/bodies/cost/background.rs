@@ -1,5 +1,5 @@
-//! Remembers how many tokens have been charged for each background job of a language model. Every poll for a job's result reports the job's
-//! full token count, which must not be charged again.
+//! Remembers how many tokens have been charged for each background job of a language model. Every
+//! poll for a job's result reports the job's full token count, which must not be charged again.
 
 use cluster::lock;
 use std::{
@@ -7,10 +7,12 @@ use std::{
     sync::Mutex,
 };
 
-/// The most background jobs of LLM APIs for which the tokens already charged are remembered. Beyond it, the oldest are forgotten.
+/// The most background jobs of LLM APIs for which the tokens already charged are remembered. Beyond
+/// it, the oldest are forgotten.
 const REMEMBERED_MAX: usize = 100_000;
 
-/// What a response of an LLM API says about its job: the id, whether it runs in the background, and whether it is unfinished.
+/// What a response of an LLM API says about its job: the id, whether it runs in the background, and
+/// whether it is unfinished.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct StoredWork {
     /// A hash of the job id that the response of an LLM API reports.
@@ -24,7 +26,8 @@ pub struct ChargedWork(Mutex<Charges>);
 
 #[derive(Default)]
 struct Charges {
-    /// The tokens already charged against limits for each background job of an LLM API, by the hash of the job's id.
+    /// The tokens already charged against limits for each background job of an LLM API, by the hash
+    /// of the job's id.
     tokens: BTreeMap<u64, u64>,
     oldest_first: VecDeque<u64>,
 }
@@ -34,8 +37,8 @@ impl ChargedWork {
         lock(&self.0).tokens.contains_key(&id)
     }
 
-    /// Records that at least `tokens` have been charged for a background job of an LLM API. Returns the previous count, if the job was
-    /// known.
+    /// Records that at least `tokens` have been charged for a background job of an LLM API. Returns
+    /// the previous count, if the job was known.
     pub(crate) fn raise(&self, id: u64, tokens: u64) -> Option<u64> {
         let mut all = lock(&self.0);
         let before = all.tokens.get(&id).copied();

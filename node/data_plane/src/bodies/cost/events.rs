@@ -1,7 +1,8 @@
-//! Finds the JSON in a response body. The body may be one JSON document, a sequence of values as in NDJSON, or server-sent events with JSON
-//! in their `data` fields.
+//! Finds the JSON in a response body. The body may be one JSON document, a sequence of values as in
+//! NDJSON, or server-sent events with JSON in their `data` fields.
 //!
-//! The format is detected from the first byte, because LLM servers often send the wrong `Content-Type`.
+//! The format is detected from the first byte, because LLM servers often send the wrong
+//! `Content-Type`.
 
 use super::{Reported, fields::FieldReader};
 use config::ReportedCost;
@@ -20,7 +21,8 @@ pub(super) struct EventReader {
 enum Place {
     Start,
     Json,
-    /// The reader is at the field name of a line of a server-sent event, and has matched this many bytes of [`DATA`].
+    /// The reader is at the field name of a line of a server-sent event, and has matched this many
+    /// bytes of [`DATA`].
     Name(usize),
     Data,
     OtherLine,

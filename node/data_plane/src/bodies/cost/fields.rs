@@ -1,8 +1,9 @@
-//! Extracts the numbers that make up a request's cost from streamed JSON. It buffers one name or number at a time, and keeps one nesting
-//! level for each step of a JSON path.
+//! Extracts the numbers that make up a request's cost from streamed JSON. It buffers one name or
+//! number at a time, and keeps one nesting level for each step of a JSON path.
 //!
-//! It does not validate the JSON. If the paths of one number yield several values, the last value above zero counts: streams repeat running
-//! totals, and some end with zeros for what they have already reported.
+//! It does not validate the JSON. If the paths of one number yield several values, the last value
+//! above zero counts: streams repeat running totals, and some end with zeros for what they have
+//! already reported.
 
 use super::{BYTES_PER_TOKEN, Reported, StoredWork, parse_cost};
 use cluster::stable_hash;
@@ -12,33 +13,37 @@ use config::{
 };
 use std::sync::Arc;
 
-/// The most bytes kept of a JSON name or value: enough for the longest name with an escape for each byte.
+/// The most bytes kept of a JSON name or value: enough for the longest name with an escape for each
+/// byte.
 const WORD_MAX: usize = 6 * COST_PATH_NAME_MAX;
 
-/// A set of the JSON paths at which a response may report its cost: one bit for each, in the order of [`paths`].
+/// A set of the JSON paths at which a response may report its cost: one bit for each, in the order
+/// of [`paths`].
 type PathSet = u64;
 const _: () = assert!(COST_PATHS_MAX <= PathSet::BITS as usize);
 
 pub(super) struct FieldReader {
     settings: Arc<ReportedCost>,
-    /// The number found in the response for each term of the request's cost, or `Err` if none of the term's values was a valid number.
+    /// The number found in the response for each term of the request's cost, or `Err` if none of
+    /// the term's values was a valid number.
     terms: Vec<Option<Result<u64, ()>>>,
-    /// The largest token count that the LLM's response has reported, either as a total or as the sum of the counts for the request's steps
-    /// within one streamed event.
+    /// The largest token count that the LLM's response has reported, either as a total or as the
+    /// sum of the counts for the request's steps within one streamed event.
     total: Option<u64>,
     steps: u64,
     batch_results: Option<u64>,
     stored: StoredWork,
     uncounted_tokens: u64,
-    /// Whether the current event of the LLM's response stream has reported a token count. No tokens are then estimated for the generated
-    /// text in the rest of the event.
+    /// Whether the current event of the LLM's response stream has reported a token count. No tokens
+    /// are then estimated for the generated text in the rest of the event.
     has_count: bool,
     /// The open JSON objects and arrays that lie on the JSON path of a cost field.
     levels: Vec<Level>,
-    /// The number of open JSON objects and arrays, nested within those in `levels`, that are skipped because no field that reports the
-    /// request's cost is inside them.
+    /// The number of open JSON objects and arrays, nested within those in `levels`, that are
+    /// skipped because no field that reports the request's cost is inside them.
     skipped: u64,
-    /// Among the JSON paths at which the response may report the request's cost, those that lead to or through the next value.
+    /// Among the JSON paths at which the response may report the request's cost, those that lead to
+    /// or through the next value.
     next: PathSet,
     expects_name: bool,
     token: Token,
@@ -103,7 +108,8 @@ impl FieldReader {
         }
     }
 
-    /// Resets the parser to expect a new JSON value, whatever was left open, so that a damaged event of a stream does not hide later ones.
+    /// Resets the parser to expect a new JSON value, whatever was left open, so that a damaged
+    /// event of a stream does not hide later ones.
     pub(super) fn start_over(&mut self) {
         self.levels.clear();
         self.skipped = 0;
@@ -279,7 +285,8 @@ impl FieldReader {
                 },
                 Err(sign) => self.take_sign(sign, number(), is_text),
             };
-            // A count that stays the same, as that of the prompt alone, does not cover the text beside it.
+            // A count that stays the same, as that of the prompt alone, does not cover the text
+            // beside it.
             if is_news {
                 self.uncounted_tokens = 0;
                 self.has_count = true;
@@ -287,7 +294,8 @@ impl FieldReader {
         }
     }
 
-    /// Records a field of an LLM's response that bears on its cost. Returns whether the reported token count has grown.
+    /// Records a field of an LLM's response that bears on its cost. Returns whether the reported
+    /// token count has grown.
     fn take_sign(&mut self, sign: ModelSign, number: Option<u64>, is_text: bool) -> bool {
         let before = (self.total.unwrap_or(0), self.batch_results);
         match sign {
@@ -340,8 +348,9 @@ fn fields(settings: &ReportedCost) -> &CostFields {
     fields
 }
 
-/// Lists the JSON paths to look for in a response. Each comes with the index of its term in the request's cost, or else with what it means
-/// in an LLM's response, such as the token total or the job id.
+/// Lists the JSON paths to look for in a response. Each comes with the index of its term in the
+/// request's cost, or else with what it means in an LLM's response, such as the token total or the
+/// job id.
 fn paths(settings: &ReportedCost) -> impl Iterator<Item = (Result<usize, ModelSign>, &JsonPath)> {
     let CostFields { terms, signs, .. } = fields(settings);
     let numbers = terms

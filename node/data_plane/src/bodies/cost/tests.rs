@@ -62,7 +62,8 @@ fn charge(mut meter: CostMeter, body: &[u8], piece: usize, is_complete: bool) ->
     (charge.cost, charge.basis)
 }
 
-/// Checks the cost that is read from `body`, with every kind of line ending and in chunks of several sizes.
+/// Checks the cost that is read from `body`, with every kind of line ending and in chunks of
+/// several sizes.
 #[track_caller]
 fn check(fields: &CostFields, body: &str, is_complete: bool, expected: (u64, CostBasis)) {
     let endings = if body.contains("data:") {

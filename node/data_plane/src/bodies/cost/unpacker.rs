@@ -1,12 +1,14 @@
-//! Decompresses a response body chunk by chunk, so that it can be scanned for the request's cost. The caller gets the original bytes.
+//! Decompresses a response body chunk by chunk, so that it can be scanned for the request's cost.
+//! The caller gets the original bytes.
 
 use super::{Reported, events::EventReader};
 use crate::protocol::transcoding::MessageCoding;
 use flate2::write::{MultiGzDecoder, ZlibDecoder};
 use std::io::{self, Write};
 
-/// How many bytes a response body may decompress to while it is scanned for the request's cost, plus [`RATIO_MAX`] for each compressed
-/// byte. The rest is not scanned, so that a few bytes cannot keep a worker busy.
+/// How many bytes a response body may decompress to while it is scanned for the request's cost,
+/// plus [`RATIO_MAX`] for each compressed byte. The rest is not scanned, so that a few bytes cannot
+/// keep a worker busy.
 const UNPACKED_FREE: u64 = 16 << 20;
 const RATIO_MAX: u64 = 200;
 
@@ -38,8 +40,8 @@ struct BoundedReader {
 }
 
 impl Unpacker {
-    /// Creates a reader that decompresses a response body and passes it to `events`, which looks for the request's cost. `None` if there is
-    /// no memory for a decoder.
+    /// Creates a reader that decompresses a response body and passes it to `events`, which looks
+    /// for the request's cost. `None` if there is no memory for a decoder.
     pub(super) fn new(coding: MessageCoding, events: EventReader) -> Option<Self> {
         let reader = BoundedReader {
             events,

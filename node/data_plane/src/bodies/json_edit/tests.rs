@@ -44,7 +44,8 @@ fn edited(edits: &str, text: &str, rules: EditRules) -> Result<String, JsonError
     .map(Cow::into_owned)
 }
 
-/// Checks that applying `edits` to the JSON `text` gives `expected`. The strings use `'` in place of `"`.
+/// Checks that applying `edits` to the JSON `text` gives `expected`. The strings use `'` in place
+/// of `"`.
 #[track_caller]
 fn check(edits: &str, text: &str, expected: &str) {
     assert_eq!(

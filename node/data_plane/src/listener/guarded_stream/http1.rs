@@ -1,5 +1,6 @@
-//! The HTTP/1 part of [`GuardedStream`]. It passes hyper one request at a time, detects a caller that disconnects while waiting for its
-//! response, and lets hyper's connection object end without closing the caller's socket.
+//! The HTTP/1 part of [`GuardedStream`]. It passes hyper one request at a time, detects a caller
+//! that disconnects while waiting for its response, and lets hyper's connection object end without
+//! closing the caller's socket.
 
 use super::GuardedStream;
 use crate::{
@@ -18,13 +19,16 @@ use std::{
 };
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// How many bytes are read ahead from the socket at once while hyper is not reading. Most request heads fit.
+/// How many bytes are read ahead from the socket at once while hyper is not reading. Most request
+/// heads fit.
 const PEEK: usize = 2048;
 
-/// The most bytes of empty lines after a request that are skipped when checking whether the caller has closed.
+/// The most bytes of empty lines after a request that are skipped when checking whether the caller
+/// has closed.
 const EMPTY_LINES_MAX: usize = 8;
 
-/// Given to hyper in place of a request that could not be parsed, because hyper sends a response only to a request.
+/// Given to hyper in place of a request that could not be parsed, because hyper sends a response
+/// only to a request.
 const PLACEHOLDER_REQUEST: &[u8] = b"- * HTTP/1.1\r\n\r\n";
 
 #[derive(Debug, Default)]
@@ -39,13 +43,14 @@ pub(super) struct Http1Guard {
     half_closed: bool,
     /// Why a message was not passed on to hyper.
     malformed: Option<MalformedMessage>,
-    /// Whether the caller's connection stays open when hyper ends over a malformed message or with a response of its own. The caller gets
-    /// our response instead.
+    /// Whether the caller's connection stays open when hyper ends over a malformed message or with
+    /// a response of its own. The caller gets our response instead.
     keeps_connection: bool,
 }
 
 impl GuardedStream {
-    /// Waits for bytes from the caller, and keeps no buffer meanwhile. Returns false if the caller has closed its sending side.
+    /// Waits for bytes from the caller, and keeps no buffer meanwhile. Returns false if the caller
+    /// has closed its sending side.
     pub(in crate::listener) async fn wait_for_bytes(&mut self) -> io::Result<bool> {
         poll_fn(|cx| self.poll_peek(cx)).await
     }
@@ -58,7 +63,8 @@ impl GuardedStream {
         Poll::Ready(Ok(!buf.filled().is_empty()))
     }
 
-    /// Reads no further than the end of the current message. Other bytes that have arrived wait until hyper reads again.
+    /// Reads no further than the end of the current message. Other bytes that have arrived wait
+    /// until hyper reads again.
     pub(super) fn poll_message(
         &mut self,
         cx: &mut Context<'_>,
@@ -167,16 +173,17 @@ impl GuardedStream {
         matches!(self.http1.messages, MessageSplitter::Tunnel)
     }
 
-    /// Passes the body length from the request head that hyper has just parsed to the message splitter, which needs it to find the end of
-    /// the request.
+    /// Passes the body length from the request head that hyper has just parsed to the message
+    /// splitter, which needs it to find the end of the request.
     fn note_body_length(&mut self) {
         if let Some(length) = self.timer.take_body_length() {
             self.http1.messages.set_body_length(length);
         }
     }
 
-    /// Whether hyper is about to write its own error response to a head that it cannot parse. That response is dropped, and after hyper has
-    /// ended the caller gets shoal's response instead: see [`GuardedStream::prepare_rejection`].
+    /// Whether hyper is about to write its own error response to a head that it cannot parse. That
+    /// response is dropped, and after hyper has ended the caller gets shoal's response instead: see
+    /// [`GuardedStream::prepare_rejection`].
     pub(super) fn is_codec_response(&mut self) -> bool {
         if !self.http1.writing {
             self.note_body_length();
@@ -186,8 +193,9 @@ impl GuardedStream {
         self.http1.keeps_connection
     }
 
-    /// Checks whether the caller has reset or half-closed the connection. Called when hyper has nothing left to write, because hyper does
-    /// not read while it waits for a response. A caller that has only half-closed still gets its response, within `bounds.half_closed`.
+    /// Checks whether the caller has reset or half-closed the connection. Called when hyper has
+    /// nothing left to write, because hyper does not read while it waits for a response. A caller
+    /// that has only half-closed still gets its response, within `bounds.half_closed`.
     pub(super) fn poll_caller_closed(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.http1.writing = false;
         if self.http1.half_closed || !self.timer.has_active_request() {
@@ -207,7 +215,8 @@ impl GuardedStream {
         Ok(())
     }
 
-    /// Whether another request has begun to arrive. An empty line after a body, which some callers send, does not count as a request.
+    /// Whether another request has begun to arrive. An empty line after a body, which some callers
+    /// send, does not count as a request.
     fn has_next_request(&self) -> bool {
         let unread = &self.ahead[self.ahead_read..];
         unread.len() > EMPTY_LINES_MAX || unread.iter().any(|byte| !matches!(byte, b'\r' | b'\n'))
@@ -222,7 +231,8 @@ impl GuardedStream {
         self.http1.malformed
     }
 
-    /// Prepares the stream for a new hyper connection, which first reads `unread`: the bytes that the previous one had not parsed.
+    /// Prepares the stream for a new hyper connection, which first reads `unread`: the bytes that
+    /// the previous one had not parsed.
     pub(in crate::listener) fn resume(&mut self, unread: &[u8]) {
         self.timer.set_suspended(false);
         self.http1 = Http1Guard {
@@ -235,8 +245,8 @@ impl GuardedStream {
         }
     }
 
-    /// Prepares the stream for a new hyper connection that sends the error response to a request that could not be parsed. That connection
-    /// reads a placeholder request and nothing else.
+    /// Prepares the stream for a new hyper connection that sends the error response to a request
+    /// that could not be parsed. That connection reads a placeholder request and nothing else.
     pub(in crate::listener) fn prepare_rejection(&mut self) {
         self.timer.set_suspended(false);
         self.http1 = Http1Guard::default();

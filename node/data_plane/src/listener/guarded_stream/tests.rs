@@ -3,7 +3,8 @@ use crate::request::connection_timer::{ConnectionTimeout, ResponseStall, TimerCh
 use config::{ByteSize, ListenerBounds};
 use std::task::Waker;
 
-/// Accepts every byte at once, and completes a flush only at the second poll, as TLS does if the socket was full.
+/// Accepts every byte at once, and completes a flush only at the second poll, as TLS does if the
+/// socket was full.
 #[derive(Default)]
 struct BufferingStream {
     flushed: bool,

@@ -1,4 +1,5 @@
-//! Sends requests to an ACME CA with shoal's own HTTP client, and remembers the status and `Retry-After` of its latest response.
+//! Sends requests to an ACME CA with shoal's own HTTP client, and remembers the status and
+//! `Retry-After` of its latest response.
 
 use crate::{
     outbound::{
@@ -84,12 +85,14 @@ impl Authority {
         })
     }
 
-    /// Returns the status and `Retry-After` of the CA's response to the latest request. `None` if that got no response.
+    /// Returns the status and `Retry-After` of the CA's response to the latest request. `None` if
+    /// that got no response.
     pub(super) fn latest(&self) -> Option<AnswerHead> {
         *lock(&self.latest)
     }
 
-    /// Fetches the window in which the CA wants a certificate renewed (RFC 9773). `None` if the CA names none.
+    /// Fetches the window in which the CA wants a certificate renewed (RFC 9773). `None` if the CA
+    /// names none.
     pub(super) async fn renewal_window(
         &self,
         directory: &str,

@@ -1,4 +1,5 @@
-//! Takes one ACME certificate order through its steps: account, order, challenge, key, certificate (RFC 8555 7).
+//! Takes one ACME certificate order through its steps: account, order, challenge, key, certificate
+//! (RFC 8555 7).
 
 use super::{
     Acme,
@@ -32,10 +33,12 @@ const POLL_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The limit on retries of the steps of one ACME order after transient errors.
 const REPEATS_MAX: u32 = 8;
 
-/// An ACME order that the CA does not find is given up after this many attempts. One of the CA's servers may lag behind the others.
+/// An ACME order that the CA does not find is given up after this many attempts. One of the CA's
+/// servers may lag behind the others.
 const MISSES_MAX: u32 = 3;
 
-/// The fewest seconds between two replacements of a closed ACME account. The CA may close or refuse each new one.
+/// The fewest seconds between two replacements of a closed ACME account. The CA may close or refuse
+/// each new one.
 const ACCOUNT_INTERVAL: u64 = 24 * 3_600;
 
 /// The longest accepted token of an ACME challenge. Usual tokens have about 43 characters.
@@ -46,12 +49,13 @@ pub(super) struct Ordering<'a> {
     pub(super) config: &'a AcmeConfig,
     pub(super) authority: Authority,
     pub(super) name: &'a Arc<str>,
-    /// The id of the certificate that this ACME order replaces, if the CA has advised renewing it. Such orders may be exempt from the CA's
-    /// rate limits.
+    /// The id of the certificate that this ACME order replaces, if the CA has advised renewing it.
+    /// Such orders may be exempt from the CA's rate limits.
     pub(super) replaces: Option<(String, String)>,
     /// How many attempts in a row to get the ACME certificate have failed before this one.
     pub(super) failures: u32,
-    /// The ACME order that the CA has accepted, if any. `is_hopeless` says whether it can no longer yield a certificate.
+    /// The ACME order that the CA has accepted, if any. `is_hopeless` says whether it can no longer
+    /// yield a certificate.
     pub(super) open: Option<OpenOrder>,
     pub(super) is_hopeless: bool,
 }
@@ -118,8 +122,9 @@ impl Ordering<'_> {
         self.place(&account).await.map(|order| (account, order))
     }
 
-    /// Whether `error` means that the CA has lost or closed the ACME account. The error `unauthorized` needs another request to decide,
-    /// because the CA also returns it for a name that it will not issue for.
+    /// Whether `error` means that the CA has lost or closed the ACME account. The error
+    /// `unauthorized` needs another request to decide, because the CA also returns it for a name
+    /// that it will not issue for.
     async fn is_gone(&self, account: &Account, error: &Error, replaced_at: u64) -> bool {
         if !is_problem(error, "unauthorized")
             || self.acme.wall_seconds() < replaced_at + ACCOUNT_INTERVAL
@@ -144,7 +149,8 @@ impl Ordering<'_> {
         stored.map_err(other)
     }
 
-    /// Returns the private key for the ordered certificate: that of an earlier attempt, or a new one, which is stored first.
+    /// Returns the private key for the ordered certificate: that of an earlier attempt, or a new
+    /// one, which is stored first.
     async fn key(&mut self) -> Result<(KeyPair, SealedKey), Error> {
         let open = self.open.clone().unwrap_or_default();
         if let Some(sealed) = open.key {
@@ -275,8 +281,8 @@ impl Ordering<'_> {
         }
     }
 
-    /// Waits before a step of an ACME order is retried, or returns the error if it will not pass soon. A new order would count against the
-    /// CA's rate limits again.
+    /// Waits before a step of an ACME order is retried, or returns the error if it will not pass
+    /// soon. A new order would count against the CA's rate limits again.
     async fn wait_to_repeat(&self, error: Error, repeats: &mut u32) -> Result<(), Error> {
         let wait = if is_problem(&error, "badNonce") {
             Some(Duration::ZERO)
@@ -292,12 +298,14 @@ impl Ordering<'_> {
         Ok(())
     }
 
-    /// Loads the stored ACME account, with the time when it replaced an earlier one. `None` if none is stored, if it is bound to another
-    /// `external_account` than the configured one, or if this node cannot decrypt its key.
+    /// Loads the stored ACME account, with the time when it replaced an earlier one. `None` if none
+    /// is stored, if it is bound to another `external_account` than the configured one, or if this
+    /// node cannot decrypt its key.
     async fn stored_account(&self) -> Result<Option<(Account, u64)>, Error> {
         let records = &self.acme.records;
         let id = account_id(&self.config.directory);
-        // The account stays if `external_account` is taken away, because its key may be good for one use only.
+        // The account stays if `external_account` is taken away, because its key may be good for
+        // one use only.
         let is_wanted = |stored: &StoredAccount| {
             self.external_id().is_empty()
                 || stored.external.iter().all(|id| *id == self.external_id())
@@ -404,8 +412,9 @@ impl Ordering<'_> {
         account.new_order(&NewOrder::new(&names)).await
     }
 
-    /// Answers the order's HTTP-01 challenges. The CA is asked to validate a challenge only once the other nodes can answer it too. No
-    /// challenge is needed if the CA still has a valid authorization for the name.
+    /// Answers the order's HTTP-01 challenges. The CA is asked to validate a challenge only once
+    /// the other nodes can answer it too. No challenge is needed if the CA still has a valid
+    /// authorization for the name.
     async fn prove(&mut self, order: &mut Order) -> Result<(), Error> {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -441,7 +450,8 @@ impl Ordering<'_> {
         Ok(())
     }
 
-    /// Polls an order while it has `status`, and fails if it becomes invalid. The calling function has to limit the time.
+    /// Polls an order while it has `status`, and fails if it becomes invalid. The calling function
+    /// has to limit the time.
     async fn wait_while(
         &mut self,
         order: &mut Order,
@@ -504,8 +514,8 @@ impl Ordering<'_> {
     }
 }
 
-/// Returns how long to wait before repeating a step, by the status and `Retry-After` of the CA's last response. `None` if repeating does
-/// not help soon.
+/// Returns how long to wait before repeating a step, by the status and `Retry-After` of the CA's
+/// last response. `None` if repeating does not help soon.
 fn repeat_wait(answer: Option<(StatusCode, Option<u64>)>) -> Option<Duration> {
     let seconds = match answer {
         None => Some(1),

@@ -1,4 +1,5 @@
-//! Decides when a certificate is renewed, and how long all nodes wait after an attempt. Times are seconds since 1970.
+//! Decides when a certificate is renewed, and how long all nodes wait after an attempt. Times are
+//! seconds since 1970.
 //!
 //! `task.rs` places the orders.
 
@@ -12,22 +13,25 @@ const HOUR: u64 = 60 * MINUTE;
 /// The time limit of one attempt to get a certificate. The next attempt continues its order.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(100);
 
-/// The first and the longest backoff after a failed ACME order, in seconds. Let's Encrypt allows five failed validations an hour; the sixth
-/// attempt is after 62 minutes.
+/// The first and the longest backoff after a failed ACME order, in seconds. Let's Encrypt allows
+/// five failed validations an hour; the sixth attempt is after 62 minutes.
 const AFTER_ORDER: (u64, u64) = (2 * MINUTE, 6 * HOUR);
 
-/// The first and the longest backoff, in seconds, after an attempt that placed no ACME order, and so counts against no rate limit of the
-/// CA.
+/// The first and the longest backoff, in seconds, after an attempt that placed no ACME order, and
+/// so counts against no rate limit of the CA.
 const AFTER_OUTAGE: (u64, u64) = (5, 15 * MINUTE);
 
-/// In seconds: the wait if the ACME CA reports a rate limit without `Retry-After`, and the longest wait that the CA can ask for.
+/// In seconds: the wait if the ACME CA reports a rate limit without `Retry-After`, and the longest
+/// wait that the CA can ask for.
 const PAUSE: (u64, u64) = (HOUR, 8 * 24 * HOUR);
 
-/// The age in seconds at which an ACME order is abandoned: while the host name is not validated, and once it is.
+/// The age in seconds at which an ACME order is abandoned: while the host name is not validated,
+/// and once it is.
 const ORDER_MAX: (u64, u64) = (HOUR, 24 * HOUR);
 
-/// The limit on remembered hashes of ACME settings with which an order has failed. Settings that have not failed yet skip the backoff.
-/// Without these hashes, nodes with different configuration files would therefore order alternately without any wait.
+/// The limit on remembered hashes of ACME settings with which an order has failed. Settings that
+/// have not failed yet skip the backoff. Without these hashes, nodes with different configuration
+/// files would therefore order alternately without any wait.
 const SETTINGS_MAX: usize = 8;
 
 /// The most characters of an error that are stored.
@@ -37,17 +41,19 @@ const ERROR_MAX: usize = 500;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct OrderFailure {
     pub(super) text: String,
-    /// Whether the attempt counts as a failed ACME order, which has the longer backoff: the CA has refused the order, or an order that it
-    /// had accepted was abandoned.
+    /// Whether the attempt counts as a failed ACME order, which has the longer backoff: the CA has
+    /// refused the order, or an order that it had accepted was abandoned.
     pub(super) is_counted: bool,
-    /// Whether the ACME CA is still processing the order, so that the attempt does not count as a failure yet.
+    /// Whether the ACME CA is still processing the order, so that the attempt does not count as a
+    /// failure yet.
     pub(super) is_waiting: bool,
     pub(super) is_rate_limited: bool,
     /// The seconds of the CA's `Retry-After`.
     pub(super) retry_after: Option<u64>,
 }
 
-/// Returns when to renew a certificate: after two thirds of its lifetime or when the CA advises, but with at least a tenth left.
+/// Returns when to renew a certificate: after two thirds of its lifetime or when the CA advises,
+/// but with at least a tenth left.
 pub(super) fn renewal_time(not_before: u64, not_after: u64, advised: Option<u64>) -> u64 {
     let lifetime = not_after.saturating_sub(not_before);
     advised.map_or(not_after - lifetime / 3, |advised| {
@@ -55,8 +61,8 @@ pub(super) fn renewal_time(not_before: u64, not_after: u64, advised: Option<u64>
     })
 }
 
-/// Returns when the next attempt to order a certificate may begin. `renewal` is `None` without a certificate. Settings that have not failed
-/// yet skip shoal's own backoff.
+/// Returns when the next attempt to order a certificate may begin. `renewal` is `None` without a
+/// certificate. Settings that have not failed yet skip shoal's own backoff.
 pub(super) fn next_attempt(
     renewal: Option<u64>,
     attempt: &OrderAttempt,
@@ -81,8 +87,8 @@ pub(super) fn is_too_old(placed: u64, is_proved: bool, now: u64) -> bool {
     now >= placed + if is_proved { ORDER_MAX.1 } else { ORDER_MAX.0 }
 }
 
-/// Returns the record of an ACME attempt to store before the CA is contacted. It counts as a failed order, because it stays if the node
-/// stops meanwhile.
+/// Returns the record of an ACME attempt to store before the CA is contacted. It counts as a failed
+/// order, because it stays if the node stops meanwhile.
 pub(super) fn begun(before: &OrderAttempt, by: Arc<str>, settings: u64, now: u64) -> OrderAttempt {
     let others = before
         .failed_with
@@ -112,7 +118,8 @@ pub(super) fn begun(before: &OrderAttempt, by: Arc<str>, settings: u64, now: u64
     }
 }
 
-/// Returns the record of an ACME attempt to store after a failure, and the end of the pause that the CA has asked for, if any.
+/// Returns the record of an ACME attempt to store after a failure, and the end of the pause that
+/// the CA has asked for, if any.
 pub(super) fn failed(
     begun: &OrderAttempt,
     failure: &OrderFailure,
@@ -154,8 +161,9 @@ pub(super) fn failed(
     (attempt, pause.map(|pause| now + pause.min(PAUSE.1)))
 }
 
-/// Returns the record of an ACME attempt to store after a success. It delays the next order even if the new certificate seems due for
-/// renewal at once: a clock may be wrong, or a node unable to read the private key.
+/// Returns the record of an ACME attempt to store after a success. It delays the next order even if
+/// the new certificate seems due for renewal at once: a clock may be wrong, or a node unable to
+/// read the private key.
 pub(super) fn succeeded(by: Arc<str>, lifetime: u64, now: u64) -> OrderAttempt {
     OrderAttempt {
         by,
@@ -164,8 +172,8 @@ pub(super) fn succeeded(by: Arc<str>, lifetime: u64, now: u64) -> OrderAttempt {
     }
 }
 
-/// Returns the record of an ACME attempt to store when an operator requests a renewal. That ends shoal's own backoff, but not a running
-/// attempt.
+/// Returns the record of an ACME attempt to store when an operator requests a renewal. That ends
+/// shoal's own backoff, but not a running attempt.
 pub(super) fn requested(before: &OrderAttempt) -> OrderAttempt {
     OrderAttempt {
         next: before.running_until,
@@ -187,7 +195,8 @@ fn wait((first, longest): (u64, u64), times: u32) -> u64 {
 mod tests {
     use super::*;
 
-    /// Returns the start times of the first six attempts if each ends with `failure`; `None` stands for a crash.
+    /// Returns the start times of the first six attempts if each ends with `failure`; `None` stands
+    /// for a crash.
     fn attempts(failure: Option<&OrderFailure>) -> Vec<u64> {
         let mut attempt = OrderAttempt::default();
         let mut paused_until = None;

@@ -1,9 +1,10 @@
 //! Orders the ACME certificates that are due, one at a time.
 //!
-//! Cluster members take turns in an order given by rendezvous hashing: the first starts at once, and each further member starts a little
-//! later unless another has started. A member stores a record of its attempt, waits until the record is replicated, and continues only if
-//! no other attempt has replaced it. During a network partition two members may both place an order; both certificates are valid, and the
-//! later one is kept.
+//! Cluster members take turns in an order given by rendezvous hashing: the first starts at once,
+//! and each further member starts a little later unless another has started. A member stores a
+//! record of its attempt, waits until the record is replicated, and continues only if no other
+//! attempt has replaced it. During a network partition two members may both place an order; both
+//! certificates are valid, and the later one is kept.
 
 use super::{
     Acme, CertificateAdvice,
@@ -29,24 +30,28 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// How often the ACME task checks whether a certificate is due, and whether the keyring can now decrypt a private key that was unreadable.
+/// How often the ACME task checks whether a certificate is due, and whether the keyring can now
+/// decrypt a private key that was unreadable.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The delay between the turns of cluster members to order a due certificate. No member waits more than `TURNS_MAX` turns.
+/// The delay between the turns of cluster members to order a due certificate. No member waits more
+/// than `TURNS_MAX` turns.
 const TURN: Duration = Duration::from_secs(10);
 const TURNS_MAX: usize = 12;
 
-/// How many turns (periods of `TURN`) a node waits before it orders an ACME certificate if it sees no other member. The node may be new,
-/// and about to find a cluster that has the certificates.
+/// How many turns (periods of `TURN`) a node waits before it orders an ACME certificate if it sees
+/// no other member. The node may be new, and about to find a cluster that has the certificates.
 const TURNS_ALONE: usize = 2;
 
-/// How long a node waits after storing its ACME attempt, so that a competing attempt of another member can arrive.
+/// How long a node waits after storing its ACME attempt, so that a competing attempt of another
+/// member can arrive.
 const RIVAL_WAIT: Duration = Duration::from_millis(500);
 
 /// The pause after this node has failed to store the record of its attempt to order a certificate.
 const TROUBLE_WAIT: Duration = Duration::from_secs(10);
 
-/// How long the CA's renewal advice (RFC 9773) is cached if the CA names no time, in seconds. `ADVICE_KEPT_BOUNDS` clamps any such time.
+/// How long the CA's renewal advice (RFC 9773) is cached if the CA names no time, in seconds.
+/// `ADVICE_KEPT_BOUNDS` clamps any such time.
 const ADVICE_KEPT: u64 = 6 * 3_600;
 const ADVICE_KEPT_BOUNDS: (u64, u64) = (60, 24 * 3_600);
 
@@ -125,8 +130,9 @@ impl Acme {
         }
     }
 
-    /// Whether this node may order ACME certificates now. A node that is still fetching the replicated records may lack a certificate that
-    /// the cluster has, and one that is draining would not finish the order.
+    /// Whether this node may order ACME certificates now. A node that is still fetching the
+    /// replicated records may lack a certificate that the cluster has, and one that is draining
+    /// would not finish the order.
     fn may_order(&self) -> bool {
         self.status.is_started()
             && self.records.catching_up().is_none()
@@ -161,7 +167,8 @@ impl Acme {
         if self.latest_attempt(config, name) != begun {
             return;
         }
-        // The other members have sent back what this node lacked. If this fails, the attempt runs out.
+        // The other members have sent back what this node lacked. If this fails, the attempt runs
+        // out.
         if self.next_attempt(config, name, &before) > self.wall_seconds() {
             let _ = self.store(id, vec![before.encoded()]).await;
             return;
@@ -263,8 +270,8 @@ impl Acme {
         .await
     }
 
-    /// Keeps asking the ACME CA when each certificate should be renewed (RFC 9773). The CA may advise an early renewal, for instance before
-    /// it revokes certificates.
+    /// Keeps asking the ACME CA when each certificate should be renewed (RFC 9773). The CA may
+    /// advise an early renewal, for instance before it revokes certificates.
     async fn follow_advice(&self) {
         loop {
             sleep(INTERVAL).await;

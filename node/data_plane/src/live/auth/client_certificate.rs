@@ -1,4 +1,5 @@
-//! Reads the names and fields of a client certificate. It verifies nothing: that is done in the handshake.
+//! Reads the names and fields of a client certificate. It verifies nothing: that is done in the
+//! handshake.
 
 use actors::credentials::certificate::ShownCertificate;
 use aws_lc_rs::digest;
@@ -11,8 +12,8 @@ use x509_parser::{
     prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate, X509Name},
 };
 
-/// The OIDs and short names of attributes in a certificate's distinguished name: those of RFC 4514, section 3, and other common ones such
-/// as `emailAddress`.
+/// The OIDs and short names of attributes in a certificate's distinguished name: those of RFC 4514,
+/// section 3, and other common ones such as `emailAddress`.
 const SHORT_NAMES: [(&str, &str); 17] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.4", "SN"),
@@ -33,7 +34,8 @@ const SHORT_NAMES: [(&str, &str); 17] = [
     ("1.2.840.113549.1.9.1", "emailAddress"),
 ];
 
-/// Reads the names and fields of a DER certificate. Returns `None` if the bytes are not a certificate.
+/// Reads the names and fields of a DER certificate. Returns `None` if the bytes are not a
+/// certificate.
 pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let common = certificate
@@ -79,7 +81,8 @@ pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
     ))
 }
 
-/// The text has no readable certificate. The parser's error is left out, because it may quote a private key.
+/// The text has no readable certificate. The parser's error is left out, because it may quote a
+/// private key.
 #[derive(Debug, thiserror::Error)]
 #[error("`certificate` is not a PEM certificate")]
 pub struct NotPemCertificate;
@@ -92,8 +95,8 @@ pub fn certificate_of_pem(pem: &str) -> Result<ShownCertificate, NotPemCertifica
     certificate.ok_or(NotPemCertificate)
 }
 
-/// Formats a distinguished name by RFC 4514, in ASCII: the last attribute first, with escapes, so that no value can pass for another
-/// attribute.
+/// Formats a distinguished name by RFC 4514, in ASCII: the last attribute first, with escapes, so
+/// that no value can pass for another attribute.
 fn distinguished_name(name: &X509Name<'_>) -> String {
     let mut parts: Vec<_> = name
         .iter()

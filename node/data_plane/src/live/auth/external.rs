@@ -1,8 +1,10 @@
 //! Asks an external authorization service whether a request may pass.
 //!
-//! One module for each protocol builds the check request and interprets the response. [`http_check`] implements the HTTP checks of nginx,
-//! Traefik and Envoy, in which the status decides. [`grpc_check`] implements Envoy's gRPC check, and [`opa_check`] that of Open Policy
-//! Agent. [`connections`] sends the checks. The service is on the same network, so it is never called through a proxy.
+//! One module for each protocol builds the check request and interprets the response.
+//! [`http_check`] implements the HTTP checks of nginx, Traefik and Envoy, in which the status
+//! decides. [`grpc_check`] implements Envoy's gRPC check, and [`opa_check`] that of Open Policy
+//! Agent. [`connections`] sends the checks. The service is on the same network, so it is never
+//! called through a proxy.
 
 mod cached;
 mod connections;
@@ -43,10 +45,12 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// The status that redirects a browser to a login page when the external authorization service answers 401.
+/// The status that redirects a browser to a login page when the external authorization service
+/// answers 401.
 const LOGIN_REDIRECT: StatusCode = StatusCode::FOUND;
 
-/// The response status if the external authorization service refuses a request without naming a status.
+/// The response status if the external authorization service refuses a request without naming a
+/// status.
 const REFUSED_BY_SERVICE: StatusCode = StatusCode::FORBIDDEN;
 
 /// The most bytes that are read of the body of a response from the external authorization service.
@@ -68,7 +72,8 @@ pub struct ExternalAuth {
 
 /// The description of a request that is sent to the external authorization service.
 pub(crate) struct ExternalAuthRequest<'a> {
-    /// The caller's identity from the route's other authentication providers, on routes where all providers have to accept the caller.
+    /// The caller's identity from the route's other authentication providers, on routes where all
+    /// providers have to accept the caller.
     pub(crate) caller: Option<&'a Identity>,
     /// The id of the route.
     pub(crate) route: &'a str,
@@ -79,7 +84,8 @@ pub(crate) struct ExternalAuthRequest<'a> {
     pub(crate) trace: HeaderMap,
     /// `http` or `https`.
     pub(crate) scheme: &'a str,
-    /// The host that the caller asked for, with a port if it has sent one. Empty if it has named none.
+    /// The host that the caller asked for, with a port if it has sent one. Empty if it has named
+    /// none.
     pub(crate) host: &'a str,
     pub(crate) path_and_query: &'a str,
     pub(crate) client_ip: IpAddr,
@@ -100,7 +106,8 @@ pub(crate) struct ExternalAccept {
     pub(crate) response_edits: Vec<HeaderEdit>,
 }
 
-/// The caller's user name and groups, as the authorization service reports them in its response headers.
+/// The caller's user name and groups, as the authorization service reports them in its response
+/// headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ToldCaller {
     pub(crate) user: Option<Arc<str>>,
@@ -111,24 +118,28 @@ pub(crate) struct ToldCaller {
 pub(crate) enum ExternalRefusal {
     /// The authorization service refuses the request, and the caller gets this response.
     Refused(RefusedResponse),
-    /// The authorization service has timed out or given an unusable answer. Operators find the reason in the log.
+    /// The authorization service has timed out or given an unusable answer. Operators find the
+    /// reason in the log.
     Unavailable,
 }
 
 pub(crate) type RefusedResponse = Arc<Response<Bytes>>;
 
-/// The authorization service's decision to accept or refuse a request, or why its answer is unusable.
+/// The authorization service's decision to accept or refuse a request, or why its answer is
+/// unusable.
 type Judgement = Result<Result<ExternalAccept, RefusedResponse>, ExternalAuthError>;
 
 impl ExternalAuthRequest<'_> {
-    /// Whether shoal has written this header to identify the caller. The authorization service gets it even if `request_headers` omits it.
+    /// Whether shoal has written this header to identify the caller. The authorization service gets
+    /// it even if `request_headers` omits it.
     fn names_caller(&self, name: &HeaderName) -> bool {
         self.caller
             .is_some_and(|caller| caller.header_fields().any(|(known, _)| known == name))
     }
 
-    /// Returns the request headers as Envoy describes them to an authorization service: by name, with repeated values joined, and with the
-    /// HTTP/2 pseudo-headers. Bytes that are not UTF-8 become `�`, because the format has only strings.
+    /// Returns the request headers as Envoy describes them to an authorization service: by name,
+    /// with repeated values joined, and with the HTTP/2 pseudo-headers. Bytes that are not UTF-8
+    /// become `�`, because the format has only strings.
     fn header_texts(&self, policy: &ExternalAuthPolicy) -> HashMap<String, String> {
         let chosen = &policy.request_headers;
         let line = [
@@ -171,7 +182,8 @@ impl ExternalAuthRequest<'_> {
 }
 
 impl ExternalAuth {
-    /// Prepares the client for an external authorization service. `load_tls` is called if the service speaks TLS.
+    /// Prepares the client for an external authorization service. `load_tls` is called if the
+    /// service speaks TLS.
     pub(crate) fn prepare(
         provider: &ProviderName,
         policy: &Arc<ExternalAuthPolicy>,
@@ -300,7 +312,8 @@ impl ExternalAuth {
         });
     }
 
-    /// Logs when the authorization service begins to fail and when it works again, not each failed request.
+    /// Logs when the authorization service begins to fail and when it works again, not each failed
+    /// request.
     fn record(&self, failure: Option<&ExternalAuthError>, world: &dyn World) {
         if failure.is_none() && !self.is_failing.load(Relaxed) {
             return;

@@ -1,4 +1,5 @@
-//! Asks an issuer whether a token is valid (RFC 7662), and caches its claims. Each route checks its own rules against them.
+//! Asks an issuer whether a token is valid (RFC 7662), and caches its claims. Each route checks its
+//! own rules against them.
 
 mod refusal_budget;
 
@@ -50,7 +51,8 @@ pub(crate) enum IntrospectionRefusal {
     Unavailable,
 }
 
-/// Why the issuer has not said whether a token is valid. No variant holds the token or the body of an answer.
+/// Why the issuer has not said whether a token is valid. No variant holds the token or the body of
+/// an answer.
 #[derive(Debug, thiserror::Error)]
 enum IntrospectionError {
     #[error(
@@ -179,7 +181,8 @@ impl Introspector {
             .await
     }
 
-    /// Returns `None` if the call is beyond the budget. Tokens that have been valid need none, and wait behind no others.
+    /// Returns `None` if the call is beyond the budget. Tokens that have been valid need none, and
+    /// wait behind no others.
     async fn call_in_turn(
         &self,
         token: &[u8],

@@ -1,5 +1,5 @@
-//! Verifies the JWTs of one issuer. If a token is signed with an unknown key, its request waits until the issuer's keys have been fetched
-//! again.
+//! Verifies the JWTs of one issuer. If a token is signed with an unknown key, its request waits
+//! until the issuer's keys have been fetched again.
 
 use super::{AuthSetupError, issuer_keys::IssuerKeysError, saved_keys::SavedKeys};
 use crate::protocol::tls::{ReadFile, UpstreamTls};
@@ -24,7 +24,8 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-/// How long a request whose JWT names an unknown signing key waits for the issuer's keys to be fetched.
+/// How long a request whose JWT names an unknown signing key waits for the issuer's keys to be
+/// fetched.
 const WAIT: Duration = Duration::from_secs(5);
 
 /// Requests that may wait for the keys of one issuer. Further ones are refused at once.
@@ -36,14 +37,15 @@ type ReadKeys = fn(&[u8]) -> Result<KeySet, String>;
 pub struct Issuer {
     name: ProviderName,
     verifier: TokenVerifier,
-    /// The state of fetching the issuer's keys. `None` if the keys are in the configuration or in a file.
+    /// The state of fetching the issuer's keys. `None` if the keys are in the configuration or in a
+    /// file.
     remote: Option<RemoteKeys>,
 }
 
 /// What `Issuer::prepare` needs in addition to the provider.
 pub(super) struct IssuerSetup<'a> {
-    /// The provider's token issuer in the previous configuration revision. It is reused if nothing has changed; otherwise the new issuer
-    /// takes over its signing keys.
+    /// The provider's token issuer in the previous configuration revision. It is reused if nothing
+    /// has changed; otherwise the new issuer takes over its signing keys.
     pub(super) before: Option<&'a Arc<Issuer>>,
     pub(super) records: &'a Arc<ApiKeyRegistry>,
     pub(super) state_dir: Option<&'a Path>,
@@ -57,11 +59,13 @@ pub(super) struct RemoteKeys {
     state: Mutex<FetchState>,
     /// Wakes the background task that fetches the issuer's signing keys.
     pub(super) wanted: Notify,
-    /// The number of the last key fetch that has ended. Fetches are numbered in the order in which they begin.
+    /// The number of the last key fetch that has ended. Fetches are numbered in the order in which
+    /// they begin.
     ended: watch::Sender<u64>,
     waiting: AtomicUsize,
     pub(super) tls: UpstreamTls,
-    /// The file that keeps the JWT issuer's signing keys for the next start. `None` without a `state_dir`.
+    /// The file that keeps the JWT issuer's signing keys for the next start. `None` without a
+    /// `state_dir`.
     pub(super) file: Option<PathBuf>,
 }
 
@@ -73,7 +77,8 @@ pub(super) struct FetchState {
     /// The URL of the key set, from the issuer's OpenID configuration.
     pub(super) key_set_url: Option<String>,
     pub(super) last_error: Option<Arc<IssuerKeysError>>,
-    /// Whether another member relies on this node for the next fetch of the JWT issuer's signing keys.
+    /// Whether another member relies on this node for the next fetch of the JWT issuer's signing
+    /// keys.
     pub(super) fetches_for_others: bool,
     /// The node that has fetched the JWT issuer's signing keys; `None` for this one.
     pub(super) fetched_by: Option<Arc<str>>,
@@ -84,14 +89,16 @@ pub(super) struct FetchState {
 /// The outcome of waiting for an issuer's keys.
 pub(super) enum KeyWait {
     Fetched,
-    /// No fetch of the token issuer's keys was started, because a very recent fetch did not return the wanted signing key, or because the
-    /// keys do not come from a URL.
+    /// No fetch of the token issuer's keys was started, because a very recent fetch did not return
+    /// the wanted signing key, or because the keys do not come from a URL.
     NotFound,
-    /// The token issuer is down or too slow, or too many requests are already waiting for its signing keys.
+    /// The token issuer is down or too slow, or too many requests are already waiting for its
+    /// signing keys.
     Failed,
 }
 
-/// The status of a JWT issuer for operators: its signing keys, their source, and the times and the last error of key fetches.
+/// The status of a JWT issuer for operators: its signing keys, their source, and the times and the
+/// last error of key fetches.
 pub struct IssuerStatus {
     /// The id and type of each signing key of the JWT issuer.
     pub keys: Vec<(Option<String>, &'static str)>,
@@ -104,7 +111,8 @@ pub struct IssuerStatus {
 }
 
 impl Issuer {
-    /// Creates a provider's issuer, or reuses the unchanged one of the previous revision. Blocks on files.
+    /// Creates a provider's issuer, or reuses the unchanged one of the previous revision. Blocks on
+    /// files.
     pub(super) fn prepare(
         name: &ProviderName,
         policy: &Arc<TokenPolicy>,
@@ -185,8 +193,9 @@ impl Issuer {
         })
     }
 
-    /// Creates a token issuer whose signing keys are fetched from a URL. Until the first fetch, it uses the keys of the previous
-    /// configuration revision or process run, if they came from the same URL.
+    /// Creates a token issuer whose signing keys are fetched from a URL. Until the first fetch, it
+    /// uses the keys of the previous configuration revision or process run, if they came from the
+    /// same URL.
     fn with_remote_keys(
         name: &ProviderName,
         policy: &Arc<TokenPolicy>,
@@ -270,7 +279,8 @@ impl Issuer {
         self.verifier.verify(token, wall)
     }
 
-    /// Whether a token that is refused for this reason may be accepted once the issuer's signing keys have been fetched again.
+    /// Whether a token that is refused for this reason may be accepted once the issuer's signing
+    /// keys have been fetched again.
     pub fn may_have_new_keys(&self, refusal: &TokenRefusal) -> bool {
         self.remote.is_some()
             && matches!(
@@ -282,7 +292,8 @@ impl Issuer {
             )
     }
 
-    /// Waits for the next fetch of the issuer's signing keys, if a fetch is possible soon, and then verifies the token.
+    /// Waits for the next fetch of the issuer's signing keys, if a fetch is possible soon, and then
+    /// verifies the token.
     pub async fn verify_with_new_keys(
         &self,
         token: &[u8],
@@ -307,7 +318,8 @@ impl Issuer {
         }
     }
 
-    /// Requests a fetch of the issuer's keys. Waits for a fetch that begins after this call, or until an earlier one brings the key `id`.
+    /// Requests a fetch of the issuer's keys. Waits for a fetch that begins after this call, or
+    /// until an earlier one brings the key `id`.
     pub(super) async fn wait_for_keys(&self, id: Option<&str>, now: Instant) -> KeyWait {
         let Some(remote) = &self.remote else {
             return KeyWait::NotFound;
@@ -375,7 +387,8 @@ impl Issuer {
         }
     }
 
-    /// Describes the accepted token issuer for operators: its `iss` value, the Entra ID authority with its tenants, `cluster` or `any`.
+    /// Describes the accepted token issuer for operators: its `iss` value, the Entra ID authority
+    /// with its tenants, `cluster` or `any`.
     pub fn issuer_text(&self) -> String {
         match &self.verifier.policy().issuer {
             TokenIssuer::Any if self.verifier.policy().keys == TokenKeySource::Cluster => {
@@ -393,7 +406,8 @@ impl Issuer {
     }
 }
 
-/// A request's slot among those that wait for a token issuer's signing keys. Dropping it frees the slot, also if the caller disconnects.
+/// A request's slot among those that wait for a token issuer's signing keys. Dropping it frees the
+/// slot, also if the caller disconnects.
 struct WaitingSlot<'a>(&'a AtomicUsize);
 
 impl Drop for WaitingSlot<'_> {
@@ -403,7 +417,8 @@ impl Drop for WaitingSlot<'_> {
 }
 
 impl FetchState {
-    /// Removes the key ids that have arrived from `wanted_ids`, which may have grown during the fetch. Returns whether none is left.
+    /// Removes the key ids that have arrived from `wanted_ids`, which may have grown during the
+    /// fetch. Returns whether none is left.
     pub(super) fn forget_arrived(&mut self, issuer: &Issuer) -> bool {
         self.wanted_ids.retain(|id| !issuer.verifier.knows_key(id));
         self.wanted_ids.is_empty()
@@ -426,7 +441,8 @@ impl RemoteKeys {
         )
     }
 
-    /// Records that a key fetch has ended and its keys are in use, which wakes the requests that waited for it.
+    /// Records that a key fetch has ended and its keys are in use, which wakes the requests that
+    /// waited for it.
     pub(super) fn end(&self, number: u64) {
         self.ended.send_replace(number);
     }

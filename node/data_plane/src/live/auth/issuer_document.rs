@@ -1,4 +1,5 @@
-//! Parses the metadata that a token issuer publishes: its OpenID configuration, and how long its signing keys may be cached.
+//! Parses the metadata that a token issuer publishes: its OpenID configuration, and how long its
+//! signing keys may be cached.
 
 use config::{SecretPlace, TokenIssuer};
 use http::{HeaderMap, header};
@@ -50,7 +51,8 @@ pub(crate) enum IssuerDocumentError {
 }
 
 impl LoginEndpoints {
-    /// Reads the login endpoints from an OpenID configuration. `address` is the URL of that document.
+    /// Reads the login endpoints from an OpenID configuration. `address` is the URL of that
+    /// document.
     pub(super) fn read(
         issuer: &TokenIssuer,
         address: &str,
@@ -122,7 +124,8 @@ fn secret_place(methods: &Value) -> SecretPlace {
     }
 }
 
-/// Whether a URL in a document is as secure as the document's own: one that came over TLS must not lead to a URL without TLS.
+/// Whether a URL in a document is as secure as the document's own: one that came over TLS must not
+/// lead to a URL without TLS.
 fn is_as_safe(url: &str, of_document: &str) -> bool {
     url.starts_with("https://") || of_document.starts_with("http://") && url.starts_with("http://")
 }
@@ -151,8 +154,8 @@ fn configuration_of(
     }
 }
 
-/// Returns how long a token issuer's response may be cached, from its `Cache-Control` and `Age` (RFC 9111, section 4.2). `None` if they do
-/// not say.
+/// Returns how long a token issuer's response may be cached, from its `Cache-Control` and `Age`
+/// (RFC 9111, section 4.2). `None` if they do not say.
 pub(super) fn lifetime(headers: &HeaderMap) -> Option<Duration> {
     let directives = || {
         headers

@@ -1,8 +1,9 @@
-//! Fetches the signing keys of all JWT issuers. [`KeyRefresh`](actors::credentials::token_verifier::key_refresh::KeyRefresh) schedules the
+//! Fetches the signing keys of all JWT issuers.
+//! [`KeyRefresh`](actors::credentials::token_verifier::key_refresh::KeyRefresh) schedules the
 //! fetches for each issuer.
 //!
-//! In a cluster, one member fetches the keys from the issuer, and the other nodes get them from that member. A node that cannot reach that
-//! member contacts the issuer directly.
+//! In a cluster, one member fetches the keys from the issuer, and the other nodes get them from
+//! that member. A node that cannot reach that member contacts the issuer directly.
 
 use super::{
     issuer::{Issuer, RemoteKeys},
@@ -41,7 +42,8 @@ use std::{
 /// The timeout for fetching one document from an issuer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The largest response body that is read from a token issuer, such as its JWKS or OpenID configuration, in bytes.
+/// The largest response body that is read from a token issuer, such as its JWKS or OpenID
+/// configuration, in bytes.
 const DOCUMENT_MAX: usize = 256 << 10;
 
 /// The minimum time before an issuer's unchanged signing keys are written to disk again.
@@ -50,7 +52,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(4 * 60);
 /// An issuer's key set as it was fetched, from the issuer or from another member.
 pub struct FetchedKeys {
     pub(crate) source: Vec<u8>,
-    /// How long a JWT issuer's signing keys may be used before they are fetched again. `None` if the issuer does not say.
+    /// How long a JWT issuer's signing keys may be used before they are fetched again. `None` if
+    /// the issuer does not say.
     pub(crate) lifetime: Option<Duration>,
     /// The cluster member that has fetched the JWT issuer's signing keys; `None` for this node.
     pub(crate) by: Option<Arc<str>>,
@@ -71,7 +74,8 @@ pub(crate) enum IssuerKeysError {
 
 /// Access to the cluster member that fetches a JWT issuer's signing keys on behalf of all nodes.
 pub trait FetchingMember: Send + Sync {
-    /// Asks the fetching member for an issuer's keys. Returns `None` if that member is this node, has no keys, or does not reply.
+    /// Asks the fetching member for an issuer's keys. Returns `None` if that member is this node,
+    /// has no keys, or does not reply.
     fn issuer_keys<'a>(
         &'a self,
         source: &'a str,
@@ -83,7 +87,8 @@ pub trait FetchingMember: Send + Sync {
 pub struct IssuerKeysTask {
     pub snapshot: Arc<CurrentSnapshot>,
     pub outbound: Arc<Outbound>,
-    /// Reaches the cluster member that fetches JWT signing keys for all nodes. `None` without a cluster.
+    /// Reaches the cluster member that fetches JWT signing keys for all nodes. `None` without a
+    /// cluster.
     pub member: Option<Arc<dyn FetchingMember>>,
 }
 
@@ -241,8 +246,8 @@ fn take_over(
     }
 }
 
-/// Gets a JWT issuer's signing keys from the cluster member that fetches them for all, or else from the issuer: this node may reach it when
-/// the other cannot.
+/// Gets a JWT issuer's signing keys from the cluster member that fetches them for all, or else from
+/// the issuer: this node may reach it when the other cannot.
 async fn fetch_keys(
     task: &IssuerKeysTask,
     issuer: &Issuer,
@@ -334,7 +339,8 @@ pub(super) async fn send(
         })
 }
 
-/// Fetches a JSON document from a token issuer, such as its JWKS. Returns the body and how long it may be cached.
+/// Fetches a JSON document from a token issuer, such as its JWKS. Returns the body and how long it
+/// may be cached.
 pub(super) async fn get(
     outbound: &Outbound,
     issuer: IssuerAccess<'_>,
@@ -362,8 +368,8 @@ pub(super) async fn get(
     Ok((response.body, issuer_document::lifetime(&response.headers)))
 }
 
-/// Answers another member's request for a JWT issuer's keys. Fetches them first if one of `wanted_ids` is unknown. `None` if this node does
-/// not have the issuer.
+/// Answers another member's request for a JWT issuer's keys. Fetches them first if one of
+/// `wanted_ids` is unknown. `None` if this node does not have the issuer.
 pub(crate) async fn serve_to_peer(
     current: &CurrentSnapshot,
     world: &dyn World,

@@ -1,5 +1,5 @@
-//! The OpenID Connect client for browser logins. It fetches the issuer's configuration, exchanges authorization codes and refresh tokens
-//! for tokens, and gets the user's claims.
+//! The OpenID Connect client for browser logins. It fetches the issuer's configuration, exchanges
+//! authorization codes and refresh tokens for tokens, and gets the user's claims.
 
 mod refreshes;
 mod token_answer;
@@ -40,8 +40,8 @@ use tokio::sync::{Mutex, Semaphore, TryAcquireError};
 /// The timeout of each request to the issuer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout of a token refresh. It is longer than any request waits, because the issuer may consume the refresh token even if shoal
-/// stops waiting for the response.
+/// The timeout of a token refresh. It is longer than any request waits, because the issuer may
+/// consume the refresh token even if shoal stops waiting for the response.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long the endpoints from an issuer's OpenID configuration are cached.
@@ -49,7 +49,8 @@ const ENDPOINTS_KEPT: Duration = Duration::from_secs(60 * 60);
 /// How long a failure to fetch an issuer's OpenID configuration is cached.
 const FAILURE_KEPT: Duration = Duration::from_secs(2);
 
-/// The limit on concurrent exchanges of authorization codes. It is needed because unauthenticated callers can send codes.
+/// The limit on concurrent exchanges of authorization codes. It is needed because unauthenticated
+/// callers can send codes.
 const EXCHANGES_MAX: usize = 256;
 
 /// The values of `event` in `shoal_logins_total`.
@@ -63,7 +64,8 @@ const EVENTS: [&str; 7] = [
     "ended",
 ];
 
-/// The login endpoints from the issuer's OpenID discovery document, or why that document could not be read.
+/// The login endpoints from the issuer's OpenID discovery document, or why that document could not
+/// be read.
 type Discovery = Result<Arc<LoginEndpoints>, Arc<IssuerError>>;
 
 pub struct LiveLogin {
@@ -102,14 +104,16 @@ pub(crate) enum LoginError {
     MemberAnswer,
 }
 
-/// Why the issuer has granted no tokens. The reasons are for operators, and are text because members send them to each other.
+/// Why the issuer has granted no tokens. The reasons are for operators, and are text because
+/// members send them to each other.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum GrantError {
     /// The OAuth authorization code or refresh token is no longer valid.
     Refused(String),
     /// The token issuer is down, or the provider's configuration does not match the issuer.
     Failed(String),
-    /// The authentication provider does not accept this user. Only a login, not a token refresh, ends with this error.
+    /// The authentication provider does not accept this user. Only a login, not a token refresh,
+    /// ends with this error.
     Denied(String),
 }
 
@@ -133,8 +137,8 @@ impl From<IssuerError> for GrantError {
 }
 
 impl LiveLogin {
-    /// Creates the runtime state of an OpenID Connect login. It takes over the token refreshes of `before`, the login that it replaces,
-    /// because their old refresh tokens are spent.
+    /// Creates the runtime state of an OpenID Connect login. It takes over the token refreshes of
+    /// `before`, the login that it replaces, because their old refresh tokens are spent.
     pub(super) fn new(
         policy: Arc<LoginPolicy>,
         proof: ClientProof,
@@ -166,8 +170,8 @@ impl LiveLogin {
         lock(&self.health)
     }
 
-    /// Returns the file of the certificate with which shoal authenticates to the issuer as an OAuth client, and when that certificate
-    /// expires. `None` if it uses another method.
+    /// Returns the file of the certificate with which shoal authenticates to the issuer as an OAuth
+    /// client, and when that certificate expires. `None` if it uses another method.
     pub fn certificate(&self) -> Option<(&Path, SystemTime)> {
         self.proof.certificate()
     }
@@ -184,7 +188,8 @@ impl LiveLogin {
         SessionSeal::new(&self.keys, purpose, (self.name(), &self.policy), host)
     }
 
-    /// Returns the issuer's login endpoints. The last fetched ones stay in use while the issuer is down.
+    /// Returns the issuer's login endpoints. The last fetched ones stay in use while the issuer is
+    /// down.
     pub(crate) async fn endpoints(
         &self,
         outbound: &Outbound,
@@ -320,7 +325,8 @@ impl LiveLogin {
             .map_err(client_fault)?;
         let scope = self.policy.scopes.join(" ");
         let mut form = fields.to_vec();
-        // Azure AD B2C sends a refresh token only if this request asks for it, too. The names of its user flows begin like this.
+        // Azure AD B2C sends a refresh token only if this request asks for it, too. The names of
+        // its user flows begin like this.
         if endpoints.token.to_ascii_lowercase().contains("b2c_1") {
             form.push(("scope", &scope));
         }

@@ -1,10 +1,11 @@
 //! Names and passwords in the format of Apache's `htpasswd`, for basic authentication (RFC 7617).
 //!
-//! Password hashing is deliberately slow (milliseconds), so it runs on a limited number of separate threads, and the result is cached for a
-//! few minutes. When the file changes, a new [`PasswordFile`] is created with an empty cache.
+//! Password hashing is deliberately slow (milliseconds), so it runs on a limited number of separate
+//! threads, and the result is cached for a few minutes. When the file changes, a new
+//! [`PasswordFile`] is created with an empty cache.
 //!
-//! [`LoginThrottle`] is consulted before a password is checked, and again right before the password is hashed. The throttle counts every
-//! wrong password, even if the result comes from the cache.
+//! [`LoginThrottle`] is consulted before a password is checked, and again right before the password
+//! is hashed. The throttle counts every wrong password, even if the result comes from the cache.
 
 mod error;
 mod md5_crypt;
@@ -38,10 +39,12 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// Seconds for which a password is remembered after its last use, and a wrong one after it was checked.
+/// Seconds for which a password is remembered after its last use, and a wrong one after it was
+/// checked.
 const REMEMBERED: u64 = 300;
 
-/// How many wrong passwords are remembered. A program that repeats one every second would otherwise occupy a core.
+/// How many wrong passwords are remembered. A program that repeats one every second would otherwise
+/// occupy a core.
 const WRONG_MAX: usize = 10_000;
 
 /// The limit on passwords that are being hashed or wait for it. Further ones are refused at once.
@@ -50,18 +53,22 @@ const WAITING_MAX: usize = 100;
 /// The limit on the length of a name and password together, in bytes.
 const CREDENTIALS_MAX: usize = 1024;
 
-/// A parsed `htpasswd` file: its users, the remembered results of password checks, and the limits on concurrent hashing.
+/// A parsed `htpasswd` file: its users, the remembered results of password checks, and the limits
+/// on concurrent hashing.
 pub struct PasswordFile {
     content: Vec<u8>,
     /// The users of the file, sorted by name.
     users: Vec<User>,
     warnings: Vec<PasswordFileWarning>,
-    /// Computes the fingerprints under which password checks are cached. Its key is random, so that an attacker cannot predict collisions.
+    /// Computes the fingerprints under which password checks are cached. Its key is random, so that
+    /// an attacker cannot predict collisions.
     fingerprints: SipHasher24,
-    /// When each remembered wrong password was checked, by the fingerprint (a keyed hash) of the password.
+    /// When each remembered wrong password was checked, by the fingerprint (a keyed hash) of the
+    /// password.
     wrong: Mutex<HashMap<u128, u64>>,
     places: Arc<Semaphore>,
-    /// Limits how many passwords are hashed at once: half of the cores, so that requests have the others.
+    /// Limits how many passwords are hashed at once: half of the cores, so that requests have the
+    /// others.
     cores: Arc<Semaphore>,
 }
 
@@ -101,8 +108,8 @@ pub enum PasswordRefusal {
 }
 
 impl PasswordFile {
-    /// Parses an `htpasswd` file. `seed` is random, and keys the hashes of remembered passwords. An error names the line and quotes nothing
-    /// of it.
+    /// Parses an `htpasswd` file. `seed` is random, and keys the hashes of remembered passwords. An
+    /// error names the line and quotes nothing of it.
     pub(crate) fn parse(content: &[u8], seed: [u64; 2]) -> Result<Self, PasswordFileError> {
         let mut users = BTreeMap::new();
         let mut warnings = Vec::new();
@@ -175,7 +182,8 @@ impl PasswordFile {
         &self.warnings
     }
 
-    /// Checks a password against the remembered results. `None` if the password has to be hashed first.
+    /// Checks a password against the remembered results. `None` if the password has to be hashed
+    /// first.
     pub(crate) fn check_remembered(
         &self,
         login: &LoginAttempt,
@@ -232,14 +240,16 @@ impl PasswordFile {
         let file = self.clone();
         let throttle = throttle.clone();
         offload(world, move || {
-            // Hashing goes on if the caller leaves, and keeps its place for as long. The result is remembered, so it has to be counted, too.
+            // Hashing goes on if the caller leaves, and keeps its place for as long. The result is
+            // remembered, so it has to be counted, too.
             let _held = (place, core);
             file.check_hash(&login, &throttle, wall, now)
         })
         .await
     }
 
-    /// Checks a password against its hash. Takes as long for an unknown user name as for a known one, to prevent user enumeration.
+    /// Checks a password against its hash. Takes as long for an unknown user name as for a known
+    /// one, to prevent user enumeration.
     fn check_hash(
         &self,
         login: &LoginAttempt,
@@ -289,8 +299,8 @@ impl PasswordFile {
         Some(&self.users[at])
     }
 
-    /// Picks the user whose hash is computed in place of an unknown name's. A name always gets the same user, because hashes in a file may
-    /// differ in cost.
+    /// Picks the user whose hash is computed in place of an unknown name's. A name always gets the
+    /// same user, because hashes in a file may differ in cost.
     fn stand_in(&self, name: &[u8]) -> Option<&User> {
         let count = u128::try_from(self.users.len())
             .ok()
@@ -334,8 +344,8 @@ fn parse_line(line: &[u8]) -> Result<(String, PasswordHash), PasswordLineError> 
     Ok((name.to_string(), PasswordHash::parse(hash.trim_ascii())?))
 }
 
-/// The user name and password that a caller has sent. The password may contain colons. It need not be UTF-8, because the stored hash may
-/// have been computed from another encoding.
+/// The user name and password that a caller has sent. The password may contain colons. It need not
+/// be UTF-8, because the stored hash may have been computed from another encoding.
 pub struct LoginAttempt {
     text: Vec<u8>,
     /// The position in `text` of the colon between the name and the password.

@@ -1,6 +1,8 @@
-//! Saves a token issuer's keys in the node's `state_dir`, so that the node can start while the issuer is down.
+//! Saves a token issuer's keys in the node's `state_dir`, so that the node can start while the
+//! issuer is down.
 //!
-//! Saved keys are valid only for the URL that they were fetched from, and expire when they would have if the node had kept running.
+//! Saved keys are valid only for the URL that they were fetched from, and expire when they would
+//! have if the node had kept running.
 
 use crate::protocol::tls::ReadFile;
 use actors::credentials::token_verifier::key_refresh::STALE_MAX;
@@ -35,7 +37,8 @@ impl SavedKeys {
         serde_json::to_vec(&saved).expect("texts and a number are JSON")
     }
 
-    /// Returns an issuer's saved JWKS and its age. `None` if the file is missing, damaged, too old, or for another URL.
+    /// Returns an issuer's saved JWKS and its age. `None` if the file is missing, damaged, too old,
+    /// or for another URL.
     pub(super) fn read(
         file: &Path,
         address: &str,

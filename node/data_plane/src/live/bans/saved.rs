@@ -1,5 +1,5 @@
-//! Saves the bans in the node's `state_dir`, so that they survive a restart even if the node has no peers. Strikes (responses that count
-//! towards a ban) are not saved.
+//! Saves the bans in the node's `state_dir`, so that they survive a restart even if the node has no
+//! peers. Strikes (responses that count towards a ban) are not saved.
 
 use super::Bans;
 use crate::telemetry::log;
@@ -12,7 +12,8 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 const FILE: &str = "bans";
 
-/// The minimum time between two writes of the bans to disk. Each ban in the table adds `PAUSE_FOR_EACH`.
+/// The minimum time between two writes of the bans to disk. Each ban in the table adds
+/// `PAUSE_FOR_EACH`.
 const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FOR_EACH: Duration = Duration::from_micros(200);
 

@@ -1,7 +1,8 @@
-//! A separate table for the bans and strikes (responses that count towards a ban) caused by a draft configuration that this node is trying
-//! out, so that they can be discarded if the trial fails.
+//! A separate table for the bans and strikes (responses that count towards a ban) caused by a draft
+//! configuration that this node is trying out, so that they can be discarded if the trial fails.
 //!
-//! These bans apply only on this node. Once the draft configuration is stored, they become ordinary bans.
+//! These bans apply only on this node. Once the draft configuration is stored, they become ordinary
+//! bans.
 
 use super::Bans;
 use cluster::{World, bans::BanTime};
@@ -18,7 +19,8 @@ pub struct TrialBans {
     others: Arc<Bans>,
 }
 
-/// The route of a request whose response counts towards a ban, or its host and path if no route matched.
+/// The route of a request whose response counts towards a ban, or its host and path if no route
+/// matched.
 #[derive(Clone, Copy)]
 pub(crate) enum StruckAt<'a> {
     Route(&'a Route),
@@ -26,8 +28,8 @@ pub(crate) enum StruckAt<'a> {
 }
 
 impl TrialBans {
-    /// Creates a separate ban table for the trial of the configuration `draft`. `earlier` is the trial table of `served`, the configuration
-    /// that `draft` replaces. Slow with many routes.
+    /// Creates a separate ban table for the trial of the configuration `draft`. `earlier` is the
+    /// trial table of `served`, the configuration that `draft` replaces. Slow with many routes.
     pub fn new(
         earlier: Option<&Self>,
         [served, draft]: [&Arc<GatewayConfig>; 2],
@@ -66,8 +68,8 @@ impl TrialBans {
             }
     }
 
-    /// Copies the bans caused by a draft configuration that this node has tried out into the ordinary ban table. To be called when that
-    /// configuration is stored.
+    /// Copies the bans caused by a draft configuration that this node has tried out into the
+    /// ordinary ban table. To be called when that configuration is stored.
     pub(crate) fn keep(&self, time: BanTime) {
         let own = self.own.table();
         let left = |until: std::time::Instant| until.saturating_duration_since(time.now);

@@ -1,5 +1,5 @@
-//! Classifies a collector's response according to the OTLP specification: the export was accepted, should be retried, or was rejected
-//! permanently.
+//! Classifies a collector's response according to the OTLP specification: the export was accepted,
+//! should be retried, or was rejected permanently.
 
 use crate::{
     outbound::http_client::{HttpClientError, HttpResponse},
@@ -13,7 +13,8 @@ use std::time::Duration;
 /// The HTTP status codes after which an OTLP export is retried.
 const RETRYABLE: [u16; 4] = [429, 502, 503, 504];
 
-/// The gRPC status codes that allow a retry: cancelled, deadline exceeded, aborted, out of range, unavailable, data loss.
+/// The gRPC status codes that allow a retry: cancelled, deadline exceeded, aborted, out of range,
+/// unavailable, data loss.
 const RETRYABLE_GRPC: [u32; 6] = [1, 4, 10, 11, 14, 15];
 const RESOURCE_EXHAUSTED: u32 = 8;
 
@@ -117,7 +118,8 @@ impl TransferResult {
     }
 }
 
-/// Returns the retry delay in a response's `grpc-status-details-bin` field, whose base64 may have padding or not.
+/// Returns the retry delay in a response's `grpc-status-details-bin` field, whose base64 may have
+/// padding or not.
 fn retry_info(answer: &HttpResponse) -> Option<Duration> {
     let details = answer
         .trailers

@@ -1,5 +1,5 @@
-//! Decides when an episode of load shedding begins and ends, so that a node that hovers around a threshold emits two events and not
-//! thousands.
+//! Decides when an episode of load shedding begins and ends, so that a node that hovers around a
+//! threshold emits two events and not thousands.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,8 @@ impl Episodes {
         self.0.is_some()
     }
 
-    /// Returns whether an episode of load shedding begins or ends now. `refused` counts the requests refused since the last call.
+    /// Returns whether an episode of load shedding begins or ends now. `refused` counts the
+    /// requests refused since the last call.
     pub(super) fn update(
         &mut self,
         is_calm: bool,

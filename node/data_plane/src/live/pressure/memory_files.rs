@@ -1,9 +1,10 @@
 //! Reads the process's memory usage and memory limit from Linux's `/proc` and cgroup files.
 //!
-//! A cgroup is subject to its own limit and to the limit of each ancestor, and other processes may share any of these cgroups. The node's
-//! effective limit is therefore the smallest of these limits after subtracting what other processes use in each cgroup. The page cache and
-//! other reclaimable memory do not count. All files are reread periodically, because containers can be resized and processes moved at
-//! runtime.
+//! A cgroup is subject to its own limit and to the limit of each ancestor, and other processes may
+//! share any of these cgroups. The node's effective limit is therefore the smallest of these limits
+//! after subtracting what other processes use in each cgroup. The page cache and other reclaimable
+//! memory do not count. All files are reread periodically, because containers can be resized and
+//! processes moved at runtime.
 
 use super::memory_steps::MemoryReading;
 use cluster::Disk;
@@ -16,16 +17,17 @@ use std::{
 /// How long the cgroups' memory limits are used before they are read again.
 const LIMITS_LIFE: Duration = Duration::from_secs(1);
 
-/// The value from which a memory limit counts as none. Version 1 of cgroups writes "no limit" as the largest number of whole pages, which
-/// depends on their size.
+/// The value from which a memory limit counts as none. Version 1 of cgroups writes "no limit" as
+/// the largest number of whole pages, which depends on their size.
 const UNLIMITED_MIN: u64 = 1 << 62;
 
 /// The names that differ between the two versions of cgroups.
 struct CgroupVersion {
-    /// The names of the cgroup files that hold a memory limit. `memory.high` counts as one, because beyond it the kernel throttles a
-    /// process until it hardly runs.
+    /// The names of the cgroup files that hold a memory limit. `memory.high` counts as one, because
+    /// beyond it the kernel throttles a process until it hardly runs.
     limits: &'static [&'static str],
-    /// The names of the counters in the cgroup's `memory.stat` for memory that the kernel cannot reclaim.
+    /// The names of the counters in the cgroup's `memory.stat` for memory that the kernel cannot
+    /// reclaim.
     used: &'static [&'static str],
 }
 
@@ -48,7 +50,8 @@ const VERSION_2: CgroupVersion = CgroupVersion {
 
 #[derive(Default)]
 pub(super) struct MemoryFiles {
-    /// The content of `/proc/self/cgroup` at the time when the field `cgroup` was determined from it.
+    /// The content of `/proc/self/cgroup` at the time when the field `cgroup` was determined from
+    /// it.
     membership: String,
     cgroup: Option<Cgroup>,
     /// The directories of the cgroups that have a limit, with that limit.
@@ -64,8 +67,8 @@ struct Cgroup {
 }
 
 impl MemoryFiles {
-    /// Reads the memory in use and its limit. `written` is `[node] memory`. `None` if there is no limit. Fails without `/proc`, or without
-    /// a free file descriptor. Blocks.
+    /// Reads the memory in use and its limit. `written` is `[node] memory`. `None` if there is no
+    /// limit. Fails without `/proc`, or without a free file descriptor. Blocks.
     pub(super) fn read(
         &mut self,
         written: Option<u64>,
@@ -102,7 +105,8 @@ impl MemoryFiles {
         }
         let cgroup = self.cgroup.as_ref()?;
         let own_stat = stat(disk, &cgroup.directory);
-        // The buffers of sockets count towards the limit in version 2, and callers that do not read fill them.
+        // The buffers of sockets count towards the limit in version 2, and callers that do not read
+        // fill them.
         let used = resident("RssAnon:")
             .or_else(|| resident("VmRSS:"))?
             .saturating_add(number(&own_stat, "sock").unwrap_or(0));
@@ -140,7 +144,8 @@ impl MemoryFiles {
 }
 
 impl Cgroup {
-    /// Finds the process's memory cgroup from its membership and mount lists, as in cgroups(7) and proc_pid_mountinfo(5).
+    /// Finds the process's memory cgroup from its membership and mount lists, as in cgroups(7) and
+    /// proc_pid_mountinfo(5).
     fn find(membership: &str, mounts: &str) -> Option<Self> {
         let has_memory = |names: &str| names.split(',').any(|name| name == "memory");
         let groups = || {
@@ -148,7 +153,8 @@ impl Cgroup {
                 .lines()
                 .filter_map(|line| line.split_once(':')?.1.split_once(':'))
         };
-        // Where both versions are mounted, version 2 has only the controllers that version 1 has not.
+        // Where both versions are mounted, version 2 has only the controllers that version 1 has
+        // not.
         let (version, kind, path) = match groups().find(|(controllers, _)| has_memory(controllers))
         {
             Some((_, path)) => (&VERSION_1, "cgroup", path),
@@ -170,7 +176,8 @@ impl Cgroup {
                 .strip_prefix(root)
                 .ok()
                 .filter(|below| below.components().all(|part| part != Component::ParentDir));
-            // If the path is not below what is mounted, a container has been given its own cgroup as the root.
+            // If the path is not below what is mounted, a container has been given its own cgroup
+            // as the root.
             (
                 below.is_some(),
                 Self {
@@ -230,7 +237,8 @@ fn stat(disk: &dyn Disk, directory: &Path) -> String {
     text(disk, &directory.join("memory.stat")).unwrap_or_default()
 }
 
-/// Returns the number that follows `name` on the line of `text` that begins with that word, as in `memory.stat`.
+/// Returns the number that follows `name` on the line of `text` that begins with that word, as in
+/// `memory.stat`.
 fn number(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         line.strip_prefix(name)?
@@ -242,7 +250,8 @@ fn number(text: &str, name: &str) -> Option<u64> {
     })
 }
 
-/// Decodes a path from the list of mounts, which has spaces and backslashes in octal. systemd puts backslashes into the names of cgroups.
+/// Decodes a path from the list of mounts, which has spaces and backslashes in octal. systemd puts
+/// backslashes into the names of cgroups.
 fn unescaped(path: &str) -> PathBuf {
     path.replace("\\040", " ").replace("\\134", "\\").into()
 }

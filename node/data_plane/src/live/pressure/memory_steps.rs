@@ -1,8 +1,9 @@
 //! Decides from memory usage how much load the node sheds, and when to measure again.
 //!
-//! Shedding load frees only memory that requests hold. Memory that stays in use while the node is nearly idle, such as API keys or pages
-//! that the allocator cannot release, is called the base, and the shedding thresholds are moved above it. Otherwise an idle node could
-//! refuse requests for ever.
+//! Shedding load frees only memory that requests hold. Memory that stays in use while the node is
+//! nearly idle, such as API keys or pages that the allocator cannot release, is called the base,
+//! and the shedding thresholds are moved above it. Otherwise an idle node could refuse requests for
+//! ever.
 
 use super::PressureStep;
 use std::time::{Duration, Instant};
@@ -16,26 +17,27 @@ const STEPS: [(f64, PressureStep); 5] = [
     (0.90, PressureStep::EVERYTHING),
 ];
 
-/// How far memory use has to fall below the threshold of a load shedding level to end it, so that the level does not change with every
-/// reading.
+/// How far memory use has to fall below the threshold of a load shedding level to end it, so that
+/// the level does not change with every reading.
 const HYSTERESIS: f64 = 0.02;
 
-/// If the base (the memory in use without requests) exceeds this share of the memory limit, the load shedding thresholds move up: the room
-/// above the base is divided like the room above this share.
+/// If the base (the memory in use without requests) exceeds this share of the memory limit, the
+/// load shedding thresholds move up: the room above the base is divided like the room above this
+/// share.
 const BASE_MIN: f64 = 0.70;
 const BASE_MAX: f64 = 0.90;
 
-/// How long memory has to stay in use without requests to count as the node's base usage. Stalled connections are closed well within this
-/// time.
+/// How long memory has to stay in use without requests to count as the node's base usage. Stalled
+/// connections are closed well within this time.
 const BASE_AFTER: Duration = Duration::from_secs(10);
 
-/// The assumed buffer memory of one request in progress, in bytes. The node counts as nearly idle while all its requests together are
-/// assumed to hold at most `QUIET_SHARE` of the memory limit.
+/// The assumed buffer memory of one request in progress, in bytes. The node counts as nearly idle
+/// while all its requests together are assumed to hold at most `QUIET_SHARE` of the memory limit.
 const REQUEST_BYTES: f64 = 256.0 * 1024.0;
 const QUIET_SHARE: f64 = 0.05;
 
-/// The fastest expected growth of memory usage, in bytes per second. The next measurement is scheduled before usage can reach the highest
-/// load shedding threshold at this rate.
+/// The fastest expected growth of memory usage, in bytes per second. The next measurement is
+/// scheduled before usage can reach the highest load shedding threshold at this rate.
 const GROWTH_MAX: f64 = 4.0 * 1024.0 * 1024.0 * 1024.0;
 const LOOK_INTERVAL_MIN: Duration = Duration::from_millis(2);
 pub(super) const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -50,14 +52,17 @@ pub(super) struct MemoryReading {
 #[derive(Default)]
 pub(super) struct MemorySteps {
     step: PressureStep,
-    /// The memory that stays in use without requests. It is in bytes, so that it keeps its meaning if the limit changes.
+    /// The memory that stays in use without requests. It is in bytes, so that it keeps its meaning
+    /// if the limit changes.
     base: u64,
-    /// Since when the node has shed load with hardly any request in progress, and the lowest memory use since then, in bytes.
+    /// Since when the node has shed load with hardly any request in progress, and the lowest memory
+    /// use since then, in bytes.
     quiet: Option<(Instant, u64)>,
 }
 
 impl MemorySteps {
-    /// Returns the pressure step for a new memory reading. `requests` is the number of requests in progress.
+    /// Returns the pressure step for a new memory reading. `requests` is the number of requests in
+    /// progress.
     pub(super) fn update(
         &mut self,
         reading: MemoryReading,
@@ -110,8 +115,8 @@ impl MemorySteps {
         }
     }
 
-    /// Converts a load shedding threshold from a share of the memory limit to bytes, allowing for the memory that stays in use without
-    /// requests.
+    /// Converts a load shedding threshold from a share of the memory limit to bytes, allowing for
+    /// the memory that stays in use without requests.
     fn bytes_at(&self, share: f64, bound: u64) -> f64 {
         let bound = bound as f64;
         let base = (self.base as f64).clamp(BASE_MIN * bound, BASE_MAX * bound);
@@ -126,8 +131,8 @@ mod tests {
 
     const MIB: u64 = 1024 * 1024;
 
-    /// Feeds memory readings to `MemorySteps`. Each of `looks` has the time in seconds, the MiB in use out of 1,000, and the expected load
-    /// shedding level.
+    /// Feeds memory readings to `MemorySteps`. Each of `looks` has the time in seconds, the MiB in
+    /// use out of 1,000, and the expected load shedding level.
     fn check(requests: usize, looks: &[(u64, u64, Step)]) {
         let (start, mut steps) = (Instant::now(), MemorySteps::default());
         for (second, used, expected) in looks {

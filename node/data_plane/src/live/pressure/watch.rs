@@ -1,6 +1,8 @@
-//! Monitors memory usage and worker thread delay, publishes the load shedding levels, and reports them in events and metrics.
+//! Monitors memory usage and worker thread delay, publishes the load shedding levels, and reports
+//! them in events and metrics.
 //!
-//! Memory is monitored on a dedicated thread, because an async task would be queued behind the requests that are using up the memory.
+//! Memory is monitored on a dedicated thread, because an async task would be queued behind the
+//! requests that are using up the memory.
 
 use super::{
     NodePressure, Pressure, PressureStep,
@@ -31,14 +33,16 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How often connections are told to check for stalled callers while normal requests are refused for lack of memory.
+/// How often connections are told to check for stalled callers while normal requests are refused
+/// for lack of memory.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time between two calls of [`release_freed_memory`], and between two checks whether a period of load shedding is over.
+/// The time between two calls of [`release_freed_memory`], and between two checks whether a period
+/// of load shedding is over.
 const RECOVERY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often the allocator is made to return freed memory to the system while there is no memory pressure, such as the memory freed after
-/// reading a configuration.
+/// How often the allocator is made to return freed memory to the system while there is no memory
+/// pressure, such as the memory freed after reading a configuration.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
 const MIB: u64 = 1024 * 1024;
@@ -122,8 +126,8 @@ impl PressureWatch {
         }
     }
 
-    /// Measures how late each worker thread runs a timer. Returns the mean, because load shedding affects the whole node: one busy
-    /// connection is no reason for it while many workers are free.
+    /// Measures how late each worker thread runs a timer. Returns the mean, because load shedding
+    /// affects the whole node: one busy connection is no reason for it while many workers are free.
     async fn measure_workers(&self) -> Duration {
         let lateness = || {
             let world = self.world.clone();
@@ -193,7 +197,8 @@ impl PressureWatch {
     }
 }
 
-/// Owns the memory monitor that a separate thread runs. Dropping it ends that thread, which then keeps no part of a stopped node.
+/// Owns the memory monitor that a separate thread runs. Dropping it ends that thread, which then
+/// keeps no part of a stopped node.
 struct OwnedMemoryWatch(Arc<Mutex<Option<MemoryWatch>>>);
 
 impl Drop for OwnedMemoryWatch {
@@ -208,8 +213,8 @@ struct MemoryWatch {
     files: MemoryFiles,
     reading: Option<MemoryReading>,
     steps: MemorySteps,
-    /// The memory usage at which load shedding for lack of memory last began. A task writes the event, because writing to the log may
-    /// block.
+    /// The memory usage at which load shedding for lack of memory last began. A task writes the
+    /// event, because writing to the log may block.
     cause: watch::Sender<Option<MemoryReading>>,
     swept_at: Option<Instant>,
     released_at: Option<Instant>,
@@ -217,7 +222,8 @@ struct MemoryWatch {
 }
 
 impl MemoryWatch {
-    /// Reads the memory in use and updates the pressure step. Returns the time until the next reading.
+    /// Reads the memory in use and updates the pressure step. Returns the time until the next
+    /// reading.
     fn look(&mut self) -> Duration {
         let parts = &self.parts;
         let now = parts.world.now();
@@ -261,7 +267,8 @@ impl MemoryWatch {
             memory: step,
             ..pressure
         });
-        // The task is woken once the step is published, and finds the cause whenever it finds the step.
+        // The task is woken once the step is published, and finds the cause whenever it finds the
+        // step.
         self.cause.send_if_modified(|_| step != before);
         parts.cache.store.set_node_memory(
             reading.map(|reading| reading.bound),
@@ -307,9 +314,10 @@ fn is_due(last: &mut Option<Instant>, interval: Duration, now: Instant) -> bool 
     is_due
 }
 
-/// Makes the allocator return freed memory, by allocating and freeing 1 MiB. mimalloc returns memory to the system a second after it was
-/// freed, but checks that only when it frees another of its pages, which an idle node does not. A block of 1 MiB has a page of its own. It
-/// is never written, and so takes no memory.
+/// Makes the allocator return freed memory, by allocating and freeing 1 MiB. mimalloc returns
+/// memory to the system a second after it was freed, but checks that only when it frees another of
+/// its pages, which an idle node does not. A block of 1 MiB has a page of its own. It is never
+/// written, and so takes no memory.
 fn release_freed_memory() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(MIB as usize)));
 }

@@ -1,23 +1,29 @@
-//! Decides how much load the node sheds from the scheduling delay: how long a ready task waits for a worker thread.
+//! Decides how much load the node sheds from the scheduling delay: how long a ready task waits for
+//! a worker thread.
 //!
-//! Only sustained delay counts: a burst, a reload or a paused machine delays one measurement but not the next. The shedding level rises
-//! step by step while the delay lasts and falls step by step afterwards, so the load settles near the workers' capacity. Critical requests
-//! on open connections are never refused because of this delay.
+//! Only sustained delay counts: a burst, a reload or a paused machine delays one measurement but
+//! not the next. The shedding level rises step by step while the delay lasts and falls step by step
+//! afterwards, so the load settles near the workers' capacity. Critical requests on open
+//! connections are never refused because of this delay.
 
 use super::PressureStep;
 use std::time::{Duration, Instant};
 
-/// The time between two measurements of the scheduling delay: how long a ready task waits for a worker thread.
+/// The time between two measurements of the scheduling delay: how long a ready task waits for a
+/// worker thread.
 pub(super) const INTERVAL: Duration = Duration::from_millis(10);
 
-/// The scheduling delay above which worker threads count as overloaded. A request waits for a worker several times, so this delay already
-/// adds up to much of the latency that a caller accepts.
+/// The scheduling delay above which worker threads count as overloaded. A request waits for a
+/// worker several times, so this delay already adds up to much of the latency that a caller
+/// accepts.
 const DELAY_MAX: Duration = Duration::from_millis(25);
 
-/// How many measurements of the workers' scheduling delay in a row have to be too high before the node sheds more load.
+/// How many measurements of the workers' scheduling delay in a row have to be too high before the
+/// node sheds more load.
 const LATE_LOOKS: u32 = 3;
 
-/// How long the workers' scheduling delay has to stay acceptable before the load shedding level is lowered by one.
+/// How long the workers' scheduling delay has to stay acceptable before the load shedding level is
+/// lowered by one.
 const RELIEF_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -51,8 +57,8 @@ impl WorkerDelay {
 mod tests {
     use super::*;
 
-    /// Feeds scheduling delays to `WorkerDelay`. Each of `runs` has a number of measurements, their delay in milliseconds, and the expected
-    /// load shedding level after the last of them.
+    /// Feeds scheduling delays to `WorkerDelay`. Each of `runs` has a number of measurements, their
+    /// delay in milliseconds, and the expected load shedding level after the last of them.
     fn check(runs: &[(u32, u64, PressureStep)]) {
         let (mut now, mut workers) = (Instant::now(), WorkerDelay::default());
         for (looks, delay, expected) in runs {

@@ -1,4 +1,5 @@
-//! Decides whether a request is refused because the node cannot serve a configuration document as it is currently written.
+//! Decides whether a request is refused because the node cannot serve a configuration document as
+//! it is currently written.
 
 use arc_swap::ArcSwapOption;
 use config::{GatewayConfig, NewerProtection, Route, RoutingRequest};
@@ -7,8 +8,9 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-/// The access restrictions in the cluster's newest configuration documents, while this node cannot serve those and still serves older ones.
-/// This state outlives configuration snapshots, because a change that the node cannot serve creates no snapshot.
+/// The access restrictions in the cluster's newest configuration documents, while this node cannot
+/// serve those and still serves older ones. This state outlives configuration snapshots, because a
+/// change that the node cannot serve creates no snapshot.
 #[derive(Default)]
 struct Newer {
     is_set: AtomicBool,
@@ -35,8 +37,8 @@ impl ClosedRoutes {
         self.has_held_documents || self.newer.is_set.load(Relaxed)
     }
 
-    /// Whether the request has to be refused on this route, because the node cannot serve a configuration document as it is currently
-    /// written.
+    /// Whether the request has to be refused on this route, because the node cannot serve a
+    /// configuration document as it is currently written.
     #[cold]
     pub(crate) fn refuse(
         &self,
@@ -53,7 +55,8 @@ impl ClosedRoutes {
                 .is_some_and(|newer| newer.closes(route, request))
     }
 
-    /// Whether the node has routes and all of them refuse requests, because the node cannot serve their configuration as it is written.
+    /// Whether the node has routes and all of them refuse requests, because the node cannot serve
+    /// their configuration as it is written.
     pub fn are_all(&self, gateway: &GatewayConfig) -> bool {
         let are_closed = self.has_held_documents
             && gateway

@@ -1,5 +1,5 @@
-//! Lists, for each route, the headers, query parameters and cookies in which a caller may send credentials or identities that must not be
-//! forwarded to the route's endpoints.
+//! Lists, for each route, the headers, query parameters and cookies in which a caller may send
+//! credentials or identities that must not be forwarded to the route's endpoints.
 
 use super::LiveProvider;
 use config::{AuthMethod, LimitMode, Route};
@@ -11,14 +11,17 @@ pub(crate) struct CredentialPlaces {
     pub(crate) other_key_headers: Box<[http::HeaderName]>,
     /// The query parameters in which other routes expect API keys.
     pub(crate) other_key_parameters: Box<[Arc<str>]>,
-    /// The cookies with credentials, which endpoints do not get. Browsers send them to every route of a host.
+    /// The cookies with credentials, which endpoints do not get. Browsers send them to every route
+    /// of a host.
     pub(crate) credential_cookies: Box<[Arc<str>]>,
-    /// The request headers that only an external authorization service may set. A caller's own values are removed.
+    /// The request headers that only an external authorization service may set. A caller's own
+    /// values are removed.
     pub(crate) service_headers: Box<[http::HeaderName]>,
 }
 
 impl CredentialPlaces {
-    /// Collects where a route's requests may carry credentials. `providers` are the providers of all routes.
+    /// Collects where a route's requests may carry credentials. `providers` are the providers of
+    /// all routes.
     pub(super) fn of(route: &Route, providers: &[Arc<LiveProvider>]) -> Self {
         let named = |live: &LiveProvider| route.has_provider(&live.provider.name);
         let enforces = |live: &LiveProvider| {

@@ -1,5 +1,5 @@
-//! Remembers which files a part of the configuration, such as a service, was prepared from, so that it is prepared again when one of them
-//! changes.
+//! Remembers which files a part of the configuration, such as a service, was prepared from, so that
+//! it is prepared again when one of them changes.
 
 use crate::protocol::tls::ReadFile;
 use std::{
@@ -9,7 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Paths with a hash of their content, which may be a private key. `None` for a file that could not be read.
+/// Paths with a hash of their content, which may be a private key. `None` for a file that could not
+/// be read.
 pub(super) struct FilesRead(Vec<(PathBuf, Option<u64>)>);
 
 /// Reads files and records the path and content hash of each.

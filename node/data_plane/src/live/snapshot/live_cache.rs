@@ -1,5 +1,5 @@
-//! Derives part of the cache key from the settings of a route with `cache`, so that a configuration change invalidates only the cached
-//! responses that it affects.
+//! Derives part of the cache key from the settings of a route with `cache`, so that a configuration
+//! change invalidates only the cached responses that it affects.
 
 use super::{LiveProvider, LiveRoute, LiveService};
 use crate::{
@@ -24,21 +24,23 @@ use std::{
 
 pub struct LiveCache {
     pub policy: Arc<CachePolicy>,
-    /// The cache tag of the route, and for an API version or operation also those of the routes that it belongs to.
+    /// The cache tag of the route, and for an API version or operation also those of the routes
+    /// that it belongs to.
     pub tags: Vec<Tag>,
-    /// Responses cached before this time are not used. The route had other settings until then, under which write requests may not have
-    /// purged them.
+    /// Responses cached before this time are not used. The route had other settings until then,
+    /// under which write requests may not have purged them.
     pub since: Instant,
     pub(crate) metrics: RouteCacheMetrics,
-    /// A value that is mixed into the route's cache keys: random while the node tries out a draft configuration that changes the route, and
-    /// otherwise 0.
+    /// A value that is mixed into the route's cache keys: random while the node tries out a draft
+    /// configuration that changes the route, and otherwise 0.
     pub(super) trial: AtomicU64,
     route: CacheKey,
     services: Vec<(ServiceName, CacheKey)>,
 }
 
 impl LiveCache {
-    /// Prepares a route's cache keys and tags, if it has `cache`. `before` is the route of this id in the previous revision.
+    /// Prepares a route's cache keys and tags, if it has `cache`. `before` is the route of this id
+    /// in the previous revision.
     pub(super) fn prepare(
         live: &LiveRoute,
         base: &Route,
@@ -81,8 +83,8 @@ impl LiveCache {
         })
     }
 
-    /// Returns the part of the cache key that hashes all settings which affect the route's requests to this service. It may be exposed only
-    /// through a keyed hash.
+    /// Returns the part of the cache key that hashes all settings which affect the route's requests
+    /// to this service. It may be exposed only through a keyed hash.
     #[inline]
     pub(crate) fn settings_for(&self, service: &LiveService) -> CacheKey {
         let settings = match &self.services[..] {
@@ -99,7 +101,8 @@ impl LiveCache {
     }
 }
 
-/// Returns a digest of the hosts and paths of the cached routes. It is equal on nodes that cache the same ones, and 0 without a cache.
+/// Returns a digest of the hosts and paths of the cached routes. It is equal on nodes that cache
+/// the same ones, and 0 without a cache.
 pub(super) fn digest_of_places(gateway: &config::GatewayConfig) -> u64 {
     let of_route = |matcher: &config::RouteMatcher| {
         let path = matcher.path_regex.as_ref().map(|regex| regex.as_str());
@@ -116,8 +119,9 @@ pub(super) fn digest_of_places(gateway: &config::GatewayConfig) -> u64 {
         .fold(0, |sum, route| sum.wrapping_add(of_route(&route.matcher)))
 }
 
-/// Hashes the route's settings that can change a response. The structs are destructured without `..`, so that a new setting causes a
-/// compile error until it is either hashed or explicitly ignored here.
+/// Hashes the route's settings that can change a response. The structs are destructured without
+/// `..`, so that a new setting causes a compile error until it is either hashed or explicitly
+/// ignored here.
 fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
     let Route {
         id,
@@ -268,8 +272,8 @@ fn service_hash(live: &LiveService) -> CacheKey {
         .finish()
 }
 
-/// Serializes settings as JSON without their members `place` and `from_environment`, which may differ between nodes or change when a line
-/// is added to the configuration file.
+/// Serializes settings as JSON without their members `place` and `from_environment`, which may
+/// differ between nodes or change when a line is added to the configuration file.
 fn without_place(mut settings: Value) -> String {
     if let Value::Object(members) = &mut settings {
         members.retain(|name, _| !matches!(name.as_str(), "place" | "from_environment"));

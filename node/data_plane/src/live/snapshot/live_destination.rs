@@ -1,5 +1,6 @@
-//! A service as one route reaches it. Requests are sent only to a [`LiveDestination`], and one is built only from an entry in the route's
-//! list of destinations, so every check of that list covers all that is sent.
+//! A service as one route reaches it. Requests are sent only to a [`LiveDestination`], and one is
+//! built only from an entry in the route's list of destinations, so every check of that list covers
+//! all that is sent.
 
 use super::{LiveService, ServicesByName, Snapshot};
 use actors::{overload::RouteLoad, service::choice::Obstacle};
@@ -17,10 +18,11 @@ pub struct LiveDestination {
     pub service: Arc<LiveService>,
     /// The load that the route's requests put on this service.
     pub(crate) load: Arc<RouteLoad>,
-    /// The settings for this service's share of a traffic split, such as its own header edits. Only the backends of a Kubernetes object can
-    /// have them.
+    /// The settings for this service's share of a traffic split, such as its own header edits. Only
+    /// the backends of a Kubernetes object can have them.
     pub(crate) share: Option<Arc<SplitShare>>,
-    /// Until when the service has asked for a pause by `Retry-After`. `None` if no fallback could take its place.
+    /// Until when the service has asked for a pause by `Retry-After`. `None` if no fallback could
+    /// take its place.
     paused_until: Option<Arc<Mutex<Option<Instant>>>>,
 }
 
@@ -77,7 +79,8 @@ impl LiveDestination {
 }
 
 impl Snapshot {
-    /// Finds a route's mirror or the service for its error pages. They are looked up for each use, because the route is served without them.
+    /// Finds a route's mirror or the service for its error pages. They are looked up for each use,
+    /// because the route is served without them.
     pub(crate) fn destination(
         &self,
         route: &Route,

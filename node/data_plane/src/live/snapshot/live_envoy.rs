@@ -1,5 +1,5 @@
-//! The limits that shoal checks as a rate limit service for Envoy. Converts descriptor values to rate limit keys, and formats them for
-//! operators.
+//! The limits that shoal checks as a rate limit service for Envoy. Converts descriptor values to
+//! rate limit keys, and formats them for operators.
 
 use super::LiveLimit;
 use crate::protocol::field_values::quoted_string;
@@ -8,8 +8,8 @@ use config::{DescriptorTable, EnvoyMatch, EnvoyRate, GatewayConfig, Limit, Route
 use http::HeaderName;
 use std::sync::Arc;
 
-/// The longest value of an Envoy rate limit descriptor that operators are shown, in bytes. A longer one is shown as its hash, so that it
-/// stays distinct.
+/// The longest value of an Envoy rate limit descriptor that operators are shown, in bytes. A longer
+/// one is shown as its hash, so that it stays distinct.
 const SHOWN_MAX: usize = 128;
 
 pub struct EnvoyLimits {
@@ -24,7 +24,8 @@ pub struct EnvoyLimit {
     pub(crate) rate: EnvoyRate,
     /// The route id under which usage reports list this limit.
     pub(crate) route: RouteId,
-    /// For each descriptor entry that is part of the limit key, whether operators see its values in clear rather than hashed.
+    /// For each descriptor entry that is part of the limit key, whether operators see its values in
+    /// clear rather than hashed.
     shown: Vec<bool>,
 }
 
@@ -80,8 +81,9 @@ impl EnvoyLimit {
         hasher.finish()
     }
 
-    /// Formats the values of an Envoy rate limit descriptor's counted entries for operators. Only those marked in `shown` may appear in
-    /// clear; the rest are hashed, because Envoy does not say where a value is from, so any may be a credential.
+    /// Formats the values of an Envoy rate limit descriptor's counted entries for operators. Only
+    /// those marked in `shown` may appear in clear; the rest are hashed, because Envoy does not say
+    /// where a value is from, so any may be a credential.
     pub fn displayed_key<'a>(&self, values: impl IntoIterator<Item = &'a [u8]>) -> Vec<String> {
         let is_plain = |text: &&str| {
             (1..=SHOWN_MAX).contains(&text.len())

@@ -1,5 +1,5 @@
-//! State shared by all routes with `files`: the node's private files, which must never be served, the limit on concurrent reads, and
-//! what was recently found out about served files.
+//! State shared by all routes with `files`: the node's private files, which must never be served,
+//! the limit on concurrent reads, and what was recently found out about served files.
 
 use crate::cache::{
     key::CacheKey,
@@ -18,8 +18,8 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// The limit on concurrent file reads. Further reads wait, so that a disk that hangs leaves threads for the other blocking work of the
-/// node.
+/// The limit on concurrent file reads. Further reads wait, so that a disk that hangs leaves threads
+/// for the other blocking work of the node.
 const READS_MAX: usize = 32;
 
 const DIGESTS_MAX: usize = 16_384;
@@ -38,8 +38,8 @@ pub(crate) struct CheckedFile {
     pub(crate) stamp: FileStamp,
     /// Changes whenever the file is written or replaced.
     pub(crate) version: CacheKey,
-    /// Has a hash of the content. Size and modification time do not identify that, because builds and deployments can give different
-    /// files the same ones.
+    /// Has a hash of the content. Size and modification time do not identify that, because builds
+    /// and deployments can give different files the same ones.
     pub(crate) tag: HeaderValue,
     pub(crate) last_modified: Option<HeaderValue>,
     pub(crate) content_type: &'static str,
@@ -62,10 +62,12 @@ impl Weighter<CacheKey, Arc<CheckedFile>> for FileWeight {
 pub(crate) struct LiveFiles {
     /// The files that were served under this configuration, by route, directory and name.
     pub(crate) recent: KeyedCache<Arc<CheckedFile>, FileWeight>,
-    /// What was last read of each part of a large file, and when, by the file's version plus the part's number.
+    /// What was last read of each part of a large file, and when, by the file's version plus the
+    /// part's number.
     pub(crate) read_parts: KeyedCache<(Range<u64>, Instant), UnitWeighter>,
     pub(crate) reads: Arc<Semaphore>,
-    /// The cached content hashes of served files that are too large to read for each request, keyed by the file's real path and metadata.
+    /// The cached content hashes of served files that are too large to read for each request, keyed
+    /// by the file's real path and metadata.
     pub(crate) digests: Arc<KeyedCache<u64, UnitWeighter>>,
     /// The `state_dir` that the node has started with, and uses until it starts again.
     state_dir: Option<PathBuf>,
@@ -73,8 +75,9 @@ pub(crate) struct LiveFiles {
     are_used: bool,
     /// The real paths of the node's files that no route may serve. Empty if no route has `files`.
     private: Vec<PathBuf>,
-    /// Among the node's files that no route may serve, those that are symbolic links, each with the real path of its directory. Kubernetes
-    /// points such a link at another file for each version of a Secret.
+    /// Among the node's files that no route may serve, those that are symbolic links, each with the
+    /// real path of its directory. Kubernetes points such a link at another file for each version
+    /// of a Secret.
     links: Vec<(PathBuf, PathBuf)>,
 }
 
@@ -152,8 +155,8 @@ impl LiveFiles {
         self.are_used
     }
 
-    /// Whether the canonical path `real` below `root` belongs to the node's state, its configuration, or a key or secret file that the
-    /// configuration names. Blocks.
+    /// Whether the canonical path `real` below `root` belongs to the node's state, its
+    /// configuration, or a key or secret file that the configuration names. Blocks.
     pub(crate) fn is_private(&self, real: &Path, root: &Path, disk: &dyn Disk) -> bool {
         let mut near = self
             .links

@@ -1,5 +1,5 @@
-//! Decides, for the authentication providers with a browser login, where their own paths (such as the callback) are served and which claims
-//! their sessions store.
+//! Decides, for the authentication providers with a browser login, where their own paths (such as
+//! the callback) are served and which claims their sessions store.
 
 use super::LiveProvider;
 use crate::live::auth::{LiveAuthMethod, LiveLogin};
@@ -15,11 +15,13 @@ use std::{
 
 pub(crate) struct LiveLogins(BTreeMap<Arc<str>, Arc<UsedLogin>>);
 
-/// An OpenID Connect login provider, with the hosts and listeners whose routes use it and the claims that those routes read.
+/// An OpenID Connect login provider, with the hosts and listeners whose routes use it and the
+/// claims that those routes read.
 pub(crate) struct UsedLogin {
     pub(crate) provider: Arc<LiveProvider>,
     pub(crate) login: Arc<LiveLogin>,
-    /// The hosts and listeners of the routes that use this OpenID Connect login, with the claims that they read.
+    /// The hosts and listeners of the routes that use this OpenID Connect login, with the claims
+    /// that they read.
     places: HashMap<Place, ClaimUses>,
     /// The claims that the access log reads.
     logged: ClaimUses,
@@ -31,14 +33,16 @@ type ClaimUses = BTreeSet<(Box<str>, Option<Box<str>>)>;
 struct Place {
     host: HostPattern,
     listeners: Vec<ListenerName>,
-    /// The configuration document that defines these routes, if they use a login provider of another document. `None` for the document
-    /// `main`, for the provider's own document, and for a node's own configuration file.
+    /// The configuration document that defines these routes, if they use a login provider of
+    /// another document. `None` for the document `main`, for the provider's own document, and for a
+    /// node's own configuration file.
     team: Option<Box<str>>,
 }
 
 impl LiveLogins {
-    /// Collects the authentication providers that have a browser login, or returns `None` without any. A provider also counts if this node
-    /// cannot serve its configuration document, because browsers still send its cookie.
+    /// Collects the authentication providers that have a browser login, or returns `None` without
+    /// any. A provider also counts if this node cannot serve its configuration document, because
+    /// browsers still send its cookie.
     pub(super) fn prepare(
         gateway: &GatewayConfig,
         providers: &[Arc<LiveProvider>],
@@ -132,10 +136,11 @@ impl UsedLogin {
         })
     }
 
-    /// Returns three candidate sets of claims for a login session on this host; the first that fits into cookies is used. They are the
-    /// claims read by all routes that are meant for the host, those read by routes of the configuration `document` that needs the session
-    /// now, and those that the `earlier` session has held. So the claims that one document's routes read cannot crowd out those that
-    /// another's users need.
+    /// Returns three candidate sets of claims for a login session on this host; the first that fits
+    /// into cookies is used. They are the claims read by all routes that are meant for the host,
+    /// those read by routes of the configuration `document` that needs the session now, and those
+    /// that the `earlier` session has held. So the claims that one document's routes read cannot
+    /// crowd out those that another's users need.
     pub(crate) fn wanted_claims(
         &self,
         host: &str,
@@ -184,10 +189,12 @@ impl UsedLogin {
         })
     }
 
-    /// Decides whether this login provider answers a request for one of its own paths, such as its callback. That requires a route on the
-    /// host that uses the provider; the result is how specifically such routes match the host. A wildcard route in a third document
-    /// (neither `main` nor the provider's) does not count if another document's route matches the host more specifically. A provider
-    /// defined in a document other than `main` never answers a request that another document's route matches without using it.
+    /// Decides whether this login provider answers a request for one of its own paths, such as its
+    /// callback. That requires a route on the host that uses the provider; the result is how
+    /// specifically such routes match the host. A wildcard route in a third document (neither
+    /// `main` nor the provider's) does not count if another document's route matches the host more
+    /// specifically. A provider defined in a document other than `main` never answers a request
+    /// that another document's route matches without using it.
     pub(crate) fn serves(
         &self,
         request: &RoutingRequest<'_>,

@@ -1,4 +1,5 @@
-//! A route's traffic mirror, with its limit on requests in flight and its counters. The route's API versions and operations share it.
+//! A route's traffic mirror, with its limit on requests in flight and its counters. The route's API
+//! versions and operations share it.
 
 use super::SharedState;
 use crate::{
@@ -19,7 +20,8 @@ use std::{
 use strum::{EnumCount, VariantArray};
 use tokio::sync::Semaphore;
 
-/// The limit on in-flight mirrored requests per mirror and node, so that a mirror that hangs leaves memory for other mirrors.
+/// The limit on in-flight mirrored requests per mirror and node, so that a mirror that hangs leaves
+/// memory for other mirrors.
 const IN_FLIGHT_MAX: usize = 200;
 
 pub(crate) type LiveMirrors = Vec<Arc<LiveMirror>>;
@@ -29,14 +31,15 @@ pub struct LiveMirror {
     pub(crate) slots: Arc<Semaphore>,
     route: RouteId,
     since: Instant,
-    /// The counts of mirrored requests by result. Each pair has the node's metric counter, and this mirror's own count since the time in
-    /// the field `since`.
+    /// The counts of mirrored requests by result. Each pair has the node's metric counter, and this
+    /// mirror's own count since the time in the field `since`.
     results: [(Counter, AtomicU64); CopyResult::COUNT],
     tally: Mutex<Tally>,
 }
 
 impl LiveMirror {
-    /// Prepares a route's mirrors, or returns `None` if it has none. A mirror that has not changed goes on counting.
+    /// Prepares a route's mirrors, or returns `None` if it has none. A mirror that has not changed
+    /// goes on counting.
     pub(super) fn prepare_all(route: &Route, shared: &SharedState<'_>) -> Option<Arc<LiveMirrors>> {
         let before = || {
             let same_match = shared

@@ -1,4 +1,5 @@
-//! The runtime state of an external processor, which inspects requests and may refuse or change them: its service and its counters.
+//! The runtime state of an external processor, which inspects requests and may refuse or change
+//! them: its service and its counters.
 
 use super::{LiveDestination, LiveRoute, RouteSetup};
 use crate::telemetry::{

@@ -1,4 +1,5 @@
-//! An authentication provider of the active configuration, with the state that it needs to verify credentials.
+//! An authentication provider of the active configuration, with the state that it needs to verify
+//! credentials.
 
 use super::{
     SharedState,
@@ -18,8 +19,9 @@ pub struct LiveProvider {
     /// The position among the authentication providers of the configuration snapshot.
     pub index: u32,
     pub provider: Arc<AuthProvider>,
-    /// Whether a tenant has defined the authentication provider in a Kubernetes object. It then affects only the routes that name it: other
-    /// routes do not remove its credentials from requests.
+    /// Whether a tenant has defined the authentication provider in a Kubernetes object. It then
+    /// affects only the routes that name it: other routes do not remove its credentials from
+    /// requests.
     pub(crate) is_of_object: bool,
     pub method: LiveAuthMethod,
     /// The value of `WWW-Authenticate` for callers that are not authenticated.
@@ -29,8 +31,8 @@ pub struct LiveProvider {
 }
 
 impl LiveProvider {
-    /// Whether this prepared provider can be reused: it was built from the same configuration, and its files are unchanged. Blocks on
-    /// files.
+    /// Whether this prepared provider can be reused: it was built from the same configuration, and
+    /// its files are unchanged. Blocks on files.
     pub(super) fn is_current(&self, provider: &Arc<AuthProvider>, read: ReadFile<'_>) -> bool {
         Arc::ptr_eq(&self.provider, provider) && self.files.are_unchanged(read)
     }
@@ -91,7 +93,8 @@ impl LiveProvider {
             name if *name == http::header::AUTHORIZATION => {
                 HeaderValue::from_static("Bearer realm=\"shoal\"")
             }
-            // No scheme is registered for API keys in a header of their own. This one names the header.
+            // No scheme is registered for API keys in a header of their own. This one names the
+            // header.
             name => HeaderValue::try_from(format!("ApiKey realm=\"shoal\", header=\"{name}\""))
                 .expect("a name is a value"),
         };

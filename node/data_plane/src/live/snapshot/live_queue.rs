@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 pub struct LiveQueue {
     pub config: Arc<QueueConfig>,
-    /// The route by which the queue's messages are delivered. Its concurrency limit is the queue's `at_once` setting, and its rate limit,
-    /// if it has one, is the queue's `rate`.
+    /// The route by which the queue's messages are delivered. Its concurrency limit is the queue's
+    /// `at_once` setting, and its rate limit, if it has one, is the queue's `rate`.
     pub(crate) route: LiveRoute,
 }
 

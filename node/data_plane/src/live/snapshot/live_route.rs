@@ -1,4 +1,5 @@
-//! A route of the active configuration, with direct references to its services, limits, authentication providers and metrics.
+//! A route of the active configuration, with direct references to its services, limits,
+//! authentication providers and metrics.
 
 use super::{
     LiveBodies, LiveCache, LiveDestination, LiveMirror, LiveMirrors, LiveProvider, ServicesByName,
@@ -29,11 +30,13 @@ pub struct LiveRoute {
     pub action: LiveAction,
     /// One prepared route for each version of this route's API, in the order of the versions.
     pub(crate) versions: Box<[Arc<LiveRoute>]>,
-    /// One prepared route for each API operation of this route, in the order of `route.operation_routes()`.
+    /// One prepared route for each API operation of this route, in the order of
+    /// `route.operation_routes()`.
     pub(crate) operations: Box<[Arc<LiveRoute>]>,
     /// The names of the API and of its version, if this route serves an API version.
     pub(crate) version: Option<Arc<(Arc<str>, Arc<str>)>>,
-    /// The route's authentication providers, in the order in which they are asked. Empty for a public route.
+    /// The route's authentication providers, in the order in which they are asked. Empty for a
+    /// public route.
     pub providers: Box<[Arc<LiveProvider>]>,
     pub(crate) places: Arc<CredentialPlaces>,
     pub limits: Vec<LiveLimit>,
@@ -49,11 +52,14 @@ pub struct LiveRoute {
     pub(crate) fallback: Option<Arc<LiveFallback>>,
     pub metrics: RouteMetrics,
     pub loop_marks: LoopMarks,
-    /// Whether the route changes links, cookies or the bodies of errors in its endpoints' responses.
+    /// Whether the route changes links, cookies or the bodies of errors in its endpoints'
+    /// responses.
     pub(crate) adapts_responses: bool,
-    /// Whether the route may read or change a header that shoal adds. Those headers then have to be inserted into the request's header map.
+    /// Whether the route may read or change a header that shoal adds. Those headers then have to be
+    /// inserted into the request's header map.
     pub names_added_header: bool,
-    /// Whether the route evaluates CEL expressions: it has `require`, a limit with `when`, or a computed value.
+    /// Whether the route evaluates CEL expressions: it has `require`, a limit with `when`, or a
+    /// computed value.
     pub(crate) has_expressions: bool,
     pub(crate) has_processors: bool,
     /// Whether the route has `operations_by` or `mcp`.
@@ -65,13 +71,15 @@ pub struct LiveRoute {
     pub(crate) is_fallback: bool,
     /// Whether there is more to decide than that the route's only service gets the request.
     pub(crate) has_choice: bool,
-    /// Whether a request may be sent in more than one form: to a fallback, or without asking a model for its usage.
+    /// Whether a request may be sent in more than one form: to a fallback, or without asking a
+    /// model for its usage.
     pub(crate) may_send_again: bool,
     /// Whether the body chooses among the route's operations, or has chosen this one.
     pub(crate) may_list_operations: bool,
     /// Whether external processors or the route's edits may read the bodies of its responses.
     pub(crate) reads_responses: bool,
-    /// Whether the caller's original headers are kept, because request handling reads them after the route may have changed them.
+    /// Whether the caller's original headers are kept, because request handling reads them after
+    /// the route may have changed them.
     pub(crate) keeps_sent_headers: bool,
     /// Whether the route's responses may be specific to one caller.
     pub(crate) has_private_responses: bool,
@@ -79,7 +87,8 @@ pub struct LiveRoute {
 
 pub struct LiveFallback {
     pub config: Fallback,
-    /// The route with the fallback's service and edits. It counts as the route itself in metrics and limits.
+    /// The route with the fallback's service and edits. It counts as the route itself in metrics
+    /// and limits.
     pub route: Arc<LiveRoute>,
 }
 
@@ -121,9 +130,11 @@ pub(super) struct RouteSetup<'a> {
     /// A number that is unique to this node.
     pub(super) node: u64,
     pub(super) shared: &'a SharedState<'a>,
-    /// The metrics of routes with several match rules, by route id and path. Rules with the same path share them.
+    /// The metrics of routes with several match rules, by route id and path. Rules with the same
+    /// path share them.
     pub(super) metrics_of_lists: &'a RefCell<HashMap<(RouteId, Arc<str>), RouteMetrics>>,
-    /// The distinct `CredentialPlaces` (where a route's requests may carry credentials), which routes share because most have the same.
+    /// The distinct `CredentialPlaces` (where a route's requests may carry credentials), which
+    /// routes share because most have the same.
     pub(super) places: &'a RefCell<HashSet<Arc<CredentialPlaces>>>,
 }
 
@@ -136,8 +147,8 @@ impl RouteSetup<'_> {
         places
     }
 
-    /// Returns the metrics of a route. Its match rules that differ only in host or method record into the same series, and so share their
-    /// totals.
+    /// Returns the metrics of a route. Its match rules that differ only in host or method record
+    /// into the same series, and so share their totals.
     fn metrics(&self, route: &Route) -> RouteMetrics {
         let new = || RouteMetrics::new(self.shared.metrics, route.id.clone(), path_template(route));
         match route.matcher.list {
@@ -157,7 +168,8 @@ impl LiveRoute {
         self.limits.iter().chain(&self.concurrent_limits)
     }
 
-    /// Returns the cost that a request is charged on admission by the limit at this index of `limits`.
+    /// Returns the cost that a request is charged on admission by the limit at this index of
+    /// `limits`.
     #[inline]
     pub(crate) fn cost_in_advance(&self, limit: usize) -> u64 {
         self.cost
@@ -166,7 +178,8 @@ impl LiveRoute {
             .map_or(self.route.cost, |cost| cost.settings.min)
     }
 
-    /// Returns this route, the routes for its API versions, and the routes for the API operations of each of those.
+    /// Returns this route, the routes for its API versions, and the routes for the API operations
+    /// of each of those.
     pub fn with_inner(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> {
         [self]
             .into_iter()
@@ -174,8 +187,8 @@ impl LiveRoute {
             .flat_map(|live| [live].into_iter().chain(&live.operations))
     }
 
-    /// Reuses the prepared route `original` for `copy`, a copy of its configuration, with the current services. Returns `original` itself
-    /// if nothing differs.
+    /// Reuses the prepared route `original` for `copy`, a copy of its configuration, with the
+    /// current services. Returns `original` itself if nothing differs.
     pub(super) fn take_over(
         original: &Arc<Self>,
         copy: &Arc<Route>,
@@ -387,7 +400,8 @@ impl LiveRoute {
         live
     }
 
-    /// Prepares the route of an API version or operation, which shares the limits and mirrors of this one.
+    /// Prepares the route of an API version or operation, which shares the limits and mirrors of
+    /// this one.
     fn inner(
         &self,
         route: &Arc<Route>,
@@ -410,7 +424,8 @@ impl LiveRoute {
         inner
     }
 
-    /// Prepares a route without its cache, its mirrors, and the routes for its API versions and operations.
+    /// Prepares a route without its cache, its mirrors, and the routes for its API versions and
+    /// operations.
     fn alone(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
         let RouteSetup {
             services,
@@ -511,18 +526,19 @@ impl LiveRoute {
     }
 }
 
-/// Whether the route, one of its versions or operations, or anything that they use may read or change a header that shoal adds.
+/// Whether the route, one of its versions or operations, or anything that they use may read or
+/// change a header that shoal adds.
 fn names_added_header(route: &Route) -> bool {
-    // An external service and a processor get the headers of the request, and may change any of them. A transparent route
-    // leaves some of the caller's in their place.
+    // An external service and a processor get the headers of the request, and may change any of
+    // them. A transparent route leaves some of the caller's in their place.
     route.has_path_judged()
         || route.transparent
         || added_names().iter().any(|name| route.names_header(name))
         || route.inner_routes().any(|route| names_added_header(route))
 }
 
-/// Returns the path of a route's match as the configuration writes it, without the host. For an API operation, returns its path in the
-/// OpenAPI document.
+/// Returns the path of a route's match as the configuration writes it, without the host. For an API
+/// operation, returns its path in the OpenAPI document.
 fn path_template(route: &Route) -> Arc<str> {
     if let Some(operation) = &route.operation {
         return operation.path().into();
@@ -534,7 +550,8 @@ fn path_template(route: &Route) -> Arc<str> {
         .map_or_else(|| written.clone(), |slash| written[slash..].into())
 }
 
-/// The value of `RateLimit-Policy`: `"name";q=BURST;w=SECONDS`, with the seconds that an empty bucket takes to fill.
+/// The value of `RateLimit-Policy`: `"name";q=BURST;w=SECONDS`, with the seconds that an empty
+/// bucket takes to fill.
 pub(crate) fn limit_policies<'a>(
     limits: impl Iterator<Item = &'a LiveLimit>,
 ) -> Option<HeaderValue> {

@@ -40,8 +40,8 @@ use std::{
 };
 
 pub struct LiveService {
-    /// The service's configuration. It is never the same `Arc` as in the previous `LiveService`: a new pointer tells the service's actor to
-    /// publish its endpoints again.
+    /// The service's configuration. It is never the same `Arc` as in the previous `LiveService`: a
+    /// new pointer tells the service's actor to publish its endpoints again.
     pub service: Arc<ServiceConfig>,
     /// The service as the configuration has it.
     original: Arc<ServiceConfig>,
@@ -62,8 +62,9 @@ pub struct LiveService {
     pub metrics: ServiceMetrics,
     /// The metrics of overload protection. `None` without `overload`.
     pub overload_metrics: Option<OverloadMetrics>,
-    /// A value that is mixed into the cache keys of the service's responses. It is random while the node tries out a draft configuration
-    /// that changes the service, so that no response cached meanwhile is used afterwards, and otherwise 0.
+    /// A value that is mixed into the cache keys of the service's responses. It is random while the
+    /// node tries out a draft configuration that changes the service, so that no response cached
+    /// meanwhile is used afterwards, and otherwise 0.
     pub(crate) trial: AtomicU64,
 }
 
@@ -74,12 +75,14 @@ pub struct Endpoints {
     /// The connection pool of each endpoint, in the order of `located`.
     pub upstreams: Vec<Arc<Upstream>>,
     pub balancer: Arc<Balancer>,
-    /// The endpoints' ids in the balancer. A cookie or the id of an MCP session names an endpoint by its id.
+    /// The endpoints' ids in the balancer. A cookie or the id of an MCP session names an endpoint
+    /// by its id.
     pub(crate) ids: Box<[u64]>,
 }
 
 impl LiveService {
-    /// Whether this service was prepared from that very configuration, so that it can be reused as long as its files do not change.
+    /// Whether this service was prepared from that very configuration, so that it can be reused as
+    /// long as its files do not change.
     pub(super) fn is_of(&self, service: &Arc<ServiceConfig>) -> bool {
         Arc::ptr_eq(&self.original, service)
     }
@@ -242,8 +245,9 @@ impl LiveService {
         self.endpoints.store(Arc::new(endpoints));
     }
 
-    /// Switches health checks and new connections to this service's current endpoints and certificates. Call it when the configuration
-    /// revision goes live, and whenever the endpoints change.
+    /// Switches health checks and new connections to this service's current endpoints and
+    /// certificates. Call it when the configuration revision goes live, and whenever the endpoints
+    /// change.
     pub(crate) fn activate(&self, world: &Arc<dyn World>) {
         if let Some(credentials) = &self.credentials {
             credentials.activate();
@@ -289,7 +293,8 @@ struct EndpointSetup<'a> {
 }
 
 impl Endpoints {
-    /// Builds the upstreams and the balancer. Endpoints that were in `before` keep their connections and balancing state.
+    /// Builds the upstreams and the balancer. Endpoints that were in `before` keep their
+    /// connections and balancing state.
     fn new(
         located: Arc<[LocatedEndpoint]>,
         setup: &EndpointSetup<'_>,

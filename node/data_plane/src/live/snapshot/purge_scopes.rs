@@ -1,5 +1,6 @@
-//! Decides which cached responses the routes of a configuration document may purge by tag. They may purge any response, unless the
-//! document's last author has access to only some documents. Routes from Kubernetes objects are confined to their namespace.
+//! Decides which cached responses the routes of a configuration document may purge by tag. They may
+//! purge any response, unless the document's last author has access to only some documents. Routes
+//! from Kubernetes objects are confined to their namespace.
 
 use arc_swap::ArcSwap;
 use config::{GatewayConfig, is_within_confinement};
@@ -8,14 +9,15 @@ use std::{
     sync::Arc,
 };
 
-/// For each configuration document that was last changed by an operator with access to only some documents, the patterns of the document
-/// names that this operator may access.
+/// For each configuration document that was last changed by an operator with access to only some
+/// documents, the patterns of the document names that this operator may access.
 pub type Confinements = BTreeMap<Arc<str>, Arc<[Arc<str>]>>;
 
 pub struct PurgeScopes {
     has_objects: bool,
-    /// The patterns of the document names that the last author of each configuration document may access, if that access is restricted.
-    /// They are not part of the configuration, and so outlive snapshots.
+    /// The patterns of the document names that the last author of each configuration document may
+    /// access, if that access is restricted. They are not part of the configuration, and so outlive
+    /// snapshots.
     confinements: Arc<ArcSwap<Confinements>>,
     /// The configuration documents that have a route with a cache.
     pub(crate) with_cache: BTreeSet<Arc<str>>,
@@ -47,7 +49,8 @@ impl PurgeScopes {
         self.confinements.store(confinements);
     }
 
-    /// Returns the configuration documents whose cached responses a route of `document` may purge. `None` stands for all responses.
+    /// Returns the configuration documents whose cached responses a route of `document` may purge.
+    /// `None` stands for all responses.
     pub(crate) fn of(&self, document: Option<&str>) -> Vec<Option<&str>> {
         let confinements = self.confinements.load();
         match document.and_then(|document| confinements.get(document)) {
@@ -71,8 +74,8 @@ impl PurgeScopes {
     }
 }
 
-/// Returns the namespace from the name of a configuration document that stands for a Kubernetes object. The object's cache purges stay
-/// within that namespace.
+/// Returns the namespace from the name of a configuration document that stands for a Kubernetes
+/// object. The object's cache purges stay within that namespace.
 fn namespace_of(document: &str) -> Option<&str> {
     document.strip_prefix("k8s/")?.split('/').next()
 }

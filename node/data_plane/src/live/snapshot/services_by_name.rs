@@ -1,4 +1,5 @@
-//! Finds the services of a configuration snapshot by name. Snapshots share the index for as long as the names stay the same.
+//! Finds the services of a configuration snapshot by name. Snapshots share the index for as long as
+//! the names stay the same.
 
 use super::LiveService;
 use config::ServiceName;
@@ -14,7 +15,8 @@ pub(super) struct ServicesByName {
 }
 
 impl ServicesByName {
-    /// Indexes the services by name. The first `configured` of `all` come from the configuration, the rest from queues.
+    /// Indexes the services by name. The first `configured` of `all` come from the configuration,
+    /// the rest from queues.
     pub(super) fn new(
         mut all: Vec<Arc<LiveService>>,
         configured: usize,

@@ -1,4 +1,5 @@
-//! Information about transparent routes that is needed before a request is routed. A transparent route forwards requests as they were sent.
+//! Information about transparent routes that is needed before a request is routed. A transparent
+//! route forwards requests as they were sent.
 
 use crate::protocol::head_checks::hyphened;
 use config::{GatewayConfig, HostPattern, ListenerName};
@@ -7,14 +8,14 @@ use std::collections::{HashMap, HashSet};
 pub(crate) struct TransparentRoutes {
     /// The listeners that have transparent routes. `None` stands for all listeners.
     listeners: Option<HashSet<ListenerName>>,
-    /// The names of the request headers that any route matches on or that identify a caller, with underscores replaced by hyphens. Each
-    /// has the hosts at which it does.
+    /// The names of the request headers that any route matches on or that identify a caller, with
+    /// underscores replaced by hyphens. Each has the hosts at which it does.
     deciding_headers: HashMap<String, HashSet<HostPattern>>,
 }
 
 impl TransparentRoutes {
-    /// Collects the listeners of transparent routes, which pass requests on as they were sent, and the headers that select a route or
-    /// identify a caller. `None` if no route is transparent.
+    /// Collects the listeners of transparent routes, which pass requests on as they were sent, and
+    /// the headers that select a route or identify a caller. `None` if no route is transparent.
     pub(super) fn of(gateway: &GatewayConfig) -> Option<Self> {
         let named = || {
             gateway

@@ -1,11 +1,13 @@
-//! On a configuration change, reuses the prepared routes whose settings are the same objects as before, without comparing their contents.
+//! On a configuration change, reuses the prepared routes whose settings are the same objects as
+//! before, without comparing their contents.
 
 use super::{LiveRoute, Snapshot};
 use config::{Route, RoutingTable};
 use std::sync::Arc;
 
-/// Returns a prepared route for each route of the table, reusing those of `previous`, and separately the ones that `prepare` built (none
-/// without `previous`). This is only correct if nothing that a reused route refers to has changed.
+/// Returns a prepared route for each route of the table, reusing those of `previous`, and
+/// separately the ones that `prepare` built (none without `previous`). This is only correct if
+/// nothing that a reused route refers to has changed.
 pub(super) fn take_over(
     previous: Option<&Snapshot>,
     table: &RoutingTable,

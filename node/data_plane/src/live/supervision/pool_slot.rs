@@ -1,4 +1,5 @@
-//! A connection pool's entry in the supervision tree, and the operations that the pool's actor can perform on its connections.
+//! A connection pool's entry in the supervision tree, and the operations that the pool's actor can
+//! perform on its connections.
 
 use super::{Supervision, resting::UseWatch};
 use crate::outbound::upstream::Upstream;
@@ -31,7 +32,8 @@ struct UpstreamConnectionPool {
     id: ActorPath,
     upstream: Arc<Upstream>,
     world: Arc<dyn World>,
-    /// The node's supervision tree of actors. The reference is weak, because the tree holds the actor that owns this value.
+    /// The node's supervision tree of actors. The reference is weak, because the tree holds the
+    /// actor that owns this value.
     supervision: Weak<Supervision>,
 }
 
@@ -83,8 +85,8 @@ impl PoolSlot {
     }
 }
 
-/// Drains a removed endpoint's connection pool in a task of its own. For a pool without an actor: its service is idle, or another pool has
-/// taken the actor's id.
+/// Drains a removed endpoint's connection pool in a task of its own. For a pool without an actor:
+/// its service is idle, or another pool has taken the actor's id.
 pub(super) fn drain_detached(upstream: Arc<Upstream>, now: Instant, world: Arc<dyn World>) {
     upstream.retire(now, upstream.drain_time());
     if upstream.open_connections() == 0 {
@@ -109,7 +111,8 @@ impl ConnectionPool for UpstreamConnectionPool {
 
     fn policy(&self) -> PoolPolicy {
         let policy = self.upstream.policy();
-        // An endpoint that is drained needs no idle connections. Those that are open then show how many requests are left.
+        // An endpoint that is drained needs no idle connections. Those that are open then show how
+        // many requests are left.
         if self.upstream.load.is_leaving() {
             PoolPolicy {
                 warm: 0,

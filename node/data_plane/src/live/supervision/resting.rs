@@ -1,7 +1,9 @@
-//! Suspends the actors of idle services and connection pools, and wakes them when requests arrive. This adds no cost to requests.
+//! Suspends the actors of idle services and connection pools, and wakes them when requests arrive.
+//! This adds no cost to requests.
 //!
-//! After a few idle seconds, actors just poll less often. A service that needs no probes, lookups or warm connections has no actors at all
-//! before its first request and after a long idle period. Its actors are still listed, and start when an operator asks for one of them.
+//! After a few idle seconds, actors just poll less often. A service that needs no probes, lookups
+//! or warm connections has no actors at all before its first request and after a long idle period.
+//! Its actors are still listed, and start when an operator asks for one of them.
 
 use super::{
     ServiceActors, Supervision, log_unsupervised,
@@ -23,14 +25,17 @@ use std::{
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// The number of checks without a new request after which an idle service's actor may already be polling less often, and so has to be
-/// woken. It spans half of `REST_AFTER`, because the actor checks for idleness at other moments.
+/// The number of checks without a new request after which an idle service's actor may already be
+/// polling less often, and so has to be woken. It spans half of `REST_AFTER`, because the actor
+/// checks for idleness at other moments.
 const QUIET_LOOKS: u32 = (REST_AFTER.as_millis() / INTERVAL.as_millis() / 2) as u32;
 
-/// An idle service's actors are stopped after this many periodic checks have found no new request, which takes five minutes.
+/// An idle service's actors are stopped after this many periodic checks have found no new request,
+/// which takes five minutes.
 const UNUSED_LOOKS: u32 = 600;
 
-/// Watches the request count of a service or connection pool, to decide when its idle actor has to be woken.
+/// Watches the request count of a service or connection pool, to decide when its idle actor has to
+/// be woken.
 #[derive(Default)]
 pub(super) struct UseWatch {
     count: u64,
@@ -38,7 +43,8 @@ pub(super) struct UseWatch {
 }
 
 impl UseWatch {
-    /// Takes the current request count, and returns whether requests have arrived after an idle period, so that an actor has to be woken.
+    /// Takes the current request count, and returns whether requests have arrived after an idle
+    /// period, so that an actor has to be woken.
     fn update(&mut self, count: u64) -> bool {
         if std::mem::replace(&mut self.count, count) == count {
             self.quiet_looks = self.quiet_looks.saturating_add(1);
@@ -48,8 +54,9 @@ impl UseWatch {
     }
 }
 
-/// Returns whether the service can run without actors: it needs no background work such as lookups or health checks, and has no open
-/// connection. If so, its next upstream connection is reported, so that the actors can start.
+/// Returns whether the service can run without actors: it needs no background work such as lookups
+/// or health checks, and has no open connection. If so, its next upstream connection is reported,
+/// so that the actors can start.
 pub(super) fn try_rest(live: &LiveService) -> bool {
     let service = &live.service;
     let finds_endpoints = !service.pods.is_empty()
@@ -78,7 +85,8 @@ impl ServiceActors {
             .chain(self.pools.values().map(|pool| pool.slot()))
     }
 
-    /// Whether the service's actors can be stopped without loss: no ejection to end, no pool to drain, no failure to report.
+    /// Whether the service's actors can be stopped without loss: no ejection to end, no pool to
+    /// drain, no failure to report.
     fn are_needless(&self, live: &LiveService, now: Instant) -> bool {
         let is_uneventful = |status: ActorStatus| {
             status.restarts == 0 && status.state == ActorState::Running && status.busy.is_none()
@@ -97,7 +105,8 @@ impl ServiceActors {
 }
 
 impl Supervision {
-    /// Starts or wakes the actors of idle services when requests for them arrive. Runs for as long as the node does.
+    /// Starts or wakes the actors of idle services when requests for them arrive. Runs for as long
+    /// as the node does.
     pub async fn wake_used(self: Arc<Self>) {
         let used = &self.outbound.upstreams.used;
         let start_actors = async {
@@ -188,8 +197,8 @@ impl Supervision {
         log_unsupervised(&failed);
     }
 
-    /// Drains the connection pools that a changed or removed service no longer uses, in place of its actors, which are not running because
-    /// the service is idle.
+    /// Drains the connection pools that a changed or removed service no longer uses, in place of
+    /// its actors, which are not running because the service is idle.
     pub(super) fn retire_without_actors(
         &self,
         before: &LiveService,
@@ -231,7 +240,8 @@ impl Supervision {
         }
     }
 
-    /// Lists the id, kind and mailbox capacity of each actor that an idle service without actors would get once it is used.
+    /// Lists the id, kind and mailbox capacity of each actor that an idle service without actors
+    /// would get once it is used.
     fn actors_of(&self, live: &LiveService) -> Vec<(ActorPath, &'static str, u64)> {
         let branch = self.services.id().child(live.service.name.as_str());
         let endpoints = live.endpoints.load();
@@ -250,8 +260,8 @@ impl Supervision {
             .collect()
     }
 
-    /// Returns the configured services that are in use: those with actors or upstream connections. In the other services, no endpoint is
-    /// excluded from load balancing.
+    /// Returns the configured services that are in use: those with actors or upstream connections.
+    /// In the other services, no endpoint is excluded from load balancing.
     pub fn awake<'s>(&self, snapshot: &'s Snapshot) -> Vec<&'s Arc<LiveService>> {
         let services = self.lock_services();
         let seldom_used = lock(&self.seldom_used);
@@ -265,7 +275,8 @@ impl Supervision {
             .collect()
     }
 
-    /// Returns the status of all actors, including resting ones. Parents come before their children, siblings are sorted by name.
+    /// Returns the status of all actors, including resting ones. Parents come before their
+    /// children, siblings are sorted by name.
     pub fn statuses(&self) -> Vec<ActorStatus> {
         let mut all = self.tree().statuses();
         let present: BTreeSet<ActorPath> = all.iter().map(|status| status.id.clone()).collect();

@@ -1,8 +1,9 @@
-//! Maintains low-traffic services without starting actors (background tasks) for them, once many other services have actors.
+//! Maintains low-traffic services without starting actors (background tasks) for them, once many
+//! other services have actors.
 //!
-//! The three actors of a service use about 30 kB, mostly for their channels. For a healthy low-traffic service they only close idle
-//! connections, so the shared task `resting` does that for all such services. A service gets its own actors when it becomes busy or has a
-//! failing endpoint.
+//! The three actors of a service use about 30 kB, mostly for their channels. For a healthy
+//! low-traffic service they only close idle connections, so the shared task `resting` does that for
+//! all such services. A service gets its own actors when it becomes busy or has a failing endpoint.
 
 use super::{Supervision, resting::try_rest};
 use crate::live::snapshot::LiveService;
@@ -15,23 +16,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// While fewer than this many services have actors, a service's actors start with its first upstream connection. Beyond that, they start
-/// only once the service is busy or has a failing endpoint.
+/// While fewer than this many services have actors, a service's actors start with its first
+/// upstream connection. Beyond that, they start only once the service is busy or has a failing
+/// endpoint.
 const AWAKE_AT_ONCE: usize = 200;
 
-/// A service without actors counts as busy, and gets them, once it has had this many requests within [`BUSY_WITHIN`].
+/// A service without actors counts as busy, and gets them, once it has had this many requests
+/// within [`BUSY_WITHIN`].
 const BUSY_REQUESTS: u64 = 20;
 const BUSY_WITHIN: Duration = Duration::from_secs(10);
 
 /// Counts the recent requests of a service without actors.
 pub(super) struct RecentUse {
-    /// When the current period of counting the service's requests began. `count` is its total number of requests at that time.
+    /// When the current period of counting the service's requests began. `count` is its total
+    /// number of requests at that time.
     since: Instant,
     count: u64,
 }
 
 impl RecentUse {
-    /// Whether the service has had enough recent requests to need actors. `count` is its total number of requests.
+    /// Whether the service has had enough recent requests to need actors. `count` is its total
+    /// number of requests.
     fn is_busy(&mut self, count: u64, now: Instant) -> bool {
         let is_busy = count.saturating_sub(self.count) >= BUSY_REQUESTS;
         if now >= self.since + BUSY_WITHIN {
@@ -50,7 +55,8 @@ fn request_count(live: &LiveService) -> u64 {
         .sum()
 }
 
-/// Whether an endpoint is out of rotation, or its last connection has failed. Only services that are in use are searched for problems.
+/// Whether an endpoint is out of rotation, or its last connection has failed. Only services that
+/// are in use are searched for problems.
 fn has_failing_endpoint(live: &LiveService, now: Instant) -> bool {
     live.endpoints
         .load()
@@ -66,8 +72,9 @@ fn has_failing_endpoint(live: &LiveService, now: Instant) -> bool {
 }
 
 impl Supervision {
-    /// Handles services without actors that have opened an upstream connection. Starts their actors while fewer than `AWAKE_AT_ONCE`
-    /// services have any, and begins to count the requests of the rest.
+    /// Handles services without actors that have opened an upstream connection. Starts their actors
+    /// while fewer than `AWAKE_AT_ONCE` services have any, and begins to count the requests of the
+    /// rest.
     pub(super) fn note_first_use(self: &Arc<Self>, mut names: BTreeSet<ServiceName>) {
         let room = AWAKE_AT_ONCE.saturating_sub(self.lock_services().len());
         self.wake(
@@ -88,8 +95,8 @@ impl Supervision {
         }
     }
 
-    /// Closes the idle connections of services that are in use without actors, and starts actors for those that have become busy or have a
-    /// failing endpoint.
+    /// Closes the idle connections of services that are in use without actors, and starts actors
+    /// for those that have become busy or have a failing endpoint.
     pub(super) fn maintain_seldom_used(self: &Arc<Self>) {
         let now = self.environment.world.now();
         let snapshot = self.snapshot.load_full();
@@ -106,7 +113,8 @@ impl Supervision {
             for upstream in upstreams {
                 upstream.close_idle(ReapCriteria::of(&upstream.policy()));
             }
-            // Before the look at failures, because a connection counts as open until its failure is recorded.
+            // Before the look at failures, because a connection counts as open until its failure is
+            // recorded.
             let is_in_use = upstreams
                 .iter()
                 .any(|upstream| upstream.open_connections() > 0)

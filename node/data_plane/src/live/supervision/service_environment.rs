@@ -1,5 +1,5 @@
-//! The operations that the node offers to a service's actor (background task): resolving DNS names, watching Kubernetes pods, and
-//! publishing the discovered endpoints.
+//! The operations that the node offers to a service's actor (background task): resolving DNS names,
+//! watching Kubernetes pods, and publishing the discovered endpoints.
 
 use super::{Supervision, log_unsupervised};
 use crate::telemetry::log;
@@ -14,7 +14,8 @@ use config::{KubernetesService, ServiceConfig};
 use std::sync::{Arc, Weak};
 
 pub(super) struct NodeServiceEnvironment {
-    /// The node's supervision tree of actors. The reference is weak, because the tree holds the actor that owns this value.
+    /// The node's supervision tree of actors. The reference is weak, because the tree holds the
+    /// actor that owns this value.
     supervision: Weak<Supervision>,
 }
 
@@ -77,7 +78,8 @@ impl ServiceEnvironment for NodeServiceEnvironment {
                 return;
             };
             let world = supervision.outbound.world.clone();
-            // This waits for a reload that is being applied, and building a hash ring takes long: too long for a thread that serves.
+            // This waits for a reload that is being applied, and building a hash ring takes long:
+            // too long for a thread that serves.
             offload(&*world, move || {
                 log_unsupervised(&supervision.publish(&service, endpoints))
             })

@@ -1,4 +1,5 @@
-//! Cluster support for ACME orders: ranks this node among the members that could place an order, and replicates its records to them.
+//! Cluster support for ACME orders: ranks this node among the members that could place an order,
+//! and replicates its records to them.
 
 use super::ClusterNode;
 use crate::live::acme::OrderingMember;

@@ -196,7 +196,8 @@ fn own_sightings(view: &ClusterView) -> Sightings {
         .collect()
 }
 
-/// Parses a member's response from [`SEES_PATH`]. `None` if it is malformed or empty, since a member sees at least itself.
+/// Parses a member's response from [`SEES_PATH`]. `None` if it is malformed or empty, since a
+/// member sees at least itself.
 pub(super) fn read_seen_members(page: &Value) -> Option<SeenMembers> {
     SeenMembers::deserialize(page)
         .ok()
@@ -223,7 +224,8 @@ const ASKED_MAX: usize = 128;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterNode {
-    /// Returns which members see each other: each member's own view, or what it has published by gossip if it does not respond.
+    /// Returns which members see each other: each member's own view, or what it has published by
+    /// gossip if it does not respond.
     pub async fn visibility_matrix(&self) -> MemberViews {
         let mut views: BTreeMap<Arc<str>, Result<Sightings, String>> = BTreeMap::new();
         for MemberAnswer { member, page, .. } in self.ask_all_members(SEES_PATH, "").await {
@@ -237,7 +239,8 @@ impl ClusterNode {
         member_views(&view, views)
     }
 
-    /// Requests an API path from the other live members concurrently, each with its own timeout. At most `ASKED_MAX` members are asked.
+    /// Requests an API path from the other live members concurrently, each with its own timeout. At
+    /// most `ASKED_MAX` members are asked.
     pub async fn ask_all_members(&self, path: &str, query: &str) -> Vec<MemberAnswer> {
         let view = self.gossip.view();
         let others: Vec<Arc<str>> = view

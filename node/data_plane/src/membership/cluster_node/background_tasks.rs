@@ -1,4 +1,5 @@
-//! The background tasks that a node runs for its cluster. Each can fail and is restarted on its own.
+//! The background tasks that a node runs for its cluster. Each can fail and is restarted on its
+//! own.
 
 use super::ClusterNode;
 use actors::runtime::background_task::BackgroundTask;
@@ -13,7 +14,8 @@ use strum::{IntoStaticStr, VariantArray};
 /// How often this node looks for changes about itself that it should publish.
 pub(super) const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often the node's state file, which holds the cluster's keyring, is checked for changes by others.
+/// How often the node's state file, which holds the cluster's keyring, is checked for changes by
+/// others.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) const GOSSIP_ENDED: &str = "gossip has ended";

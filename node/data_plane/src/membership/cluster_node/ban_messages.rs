@@ -1,4 +1,5 @@
-//! Exchanges bans and strikes (responses that count towards a ban) with peers. `cluster::bans` has the logic.
+//! Exchanges bans and strikes (responses that count towards a ban) with peers. `cluster::bans` has
+//! the logic.
 
 use super::ClusterNode;
 use crate::live::bans::Bans;

@@ -1,8 +1,8 @@
-//! Answers a peer's lookup of a cache key that this node owns. The answer is the cached response, or permission for the peer to fetch it
-//! for the region.
+//! Answers a peer's lookup of a cache key that this node owns. The answer is the cached response,
+//! or permission for the peer to fetch it for the region.
 //!
-//! The peer fetches the response itself and sends this node a copy, so no part of its caller's request reaches this node. Peers wait for a
-//! fetch in progress in the same way as local requests.
+//! The peer fetches the response itself and sends this node a copy, so no part of its caller's
+//! request reaches this node. Peers wait for a fetch in progress in the same way as local requests.
 
 use super::{
     ClusterNode,
@@ -27,8 +27,8 @@ use tokio::time::{sleep, timeout};
 /// How often the owner of a cache key checks its link to the peer that is fetching the response.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time limit for answering one request of a peer for a cached response. The peer ends the exchange sooner if its own request stops
-/// waiting.
+/// The time limit for answering one request of a peer for a cached response. The peer ends the
+/// exchange sooner if its own request stops waiting.
 const EXCHANGE_TIME_MAX: Duration = Duration::from_secs(300);
 
 impl ClusterNode {
@@ -44,7 +44,8 @@ impl ClusterNode {
         }
     }
 
-    /// Answers a peer's request for a cached response. Returns `None` if the exchange has ended early.
+    /// Answers a peer's request for a cached response. Returns `None` if the exchange has ended
+    /// early.
     async fn answer(&self, peer: &str, exchange: &mut Exchange) -> Option<()> {
         let question = CacheQuestion::decode(exchange.receive(QUESTION_BYTES_MAX).await?).ok()?;
         let Some(key) = read_key(&question.key) else {
@@ -56,7 +57,8 @@ impl ClusterNode {
         };
         let asked = self.world.now();
         let newer_than = asked.checked_sub(Duration::from_micros(question.fetched_within))?;
-        // A peer waits for one fetch of another, and looks once more for a response that has come just before its turn.
+        // A peer waits for one fetch of another, and looks once more for a response that has come
+        // just before its turn.
         let mut has_waited = false;
         for _ in 0..3 {
             if let Some(found) = self.find_shared(key, newer_than, asked) {

@@ -1,8 +1,9 @@
-//! Asks the member of the region that owns a cache key for the cached response, and keeps the connections for that. `cache_owner.rs`
-//! answers.
+//! Asks the member of the region that owns a cache key for the cached response, and keeps the
+//! connections for that. `cache_owner.rs` answers.
 //!
-//! The owner is found by rendezvous hashing among this node and the peers that have answered a probe in time. A node asks only members that
-//! rank above itself, so two nodes never wait for each other, even if their views of the membership differ.
+//! The owner is found by rendezvous hashing among this node and the peers that have answered a
+//! probe in time. A node asks only members that rank above itself, so two nodes never wait for each
+//! other, even if their views of the membership differ.
 
 use super::ClusterNode;
 use crate::cache::{
@@ -31,7 +32,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How often the connections for sharing cached responses are updated to match the peers of the region.
+/// How often the connections for sharing cached responses are updated to match the peers of the
+/// region.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often a cache peer is probed. Probes also keep its connection open.
@@ -69,7 +71,8 @@ impl ClusterNode {
         self.tier_peers.lock().len()
     }
 
-    /// Asks the member that owns a cache key for its response. Returns `None` if this node owns the key itself.
+    /// Asks the member that owns a cache key for its response. Returns `None` if this node owns the
+    /// key itself.
     pub(crate) async fn ask_cache_owner(&self, question: TierQuestion) -> Option<TierAnswer> {
         let (name, peer) = {
             let peers = self.tier_peers.lock();
@@ -89,7 +92,8 @@ impl ClusterNode {
         }))
     }
 
-    /// Asks the peer that owns a cache key for its cached response, and waits for the result. Returns `None` if that peer has failed.
+    /// Asks the peer that owns a cache key for its cached response, and waits for the result.
+    /// Returns `None` if that peer has failed.
     async fn converse(&self, peer: Arc<TierPeer>, question: TierQuestion) -> Option<TierAnswer> {
         let asked = self.world.now();
         let bytes_max = self.shared_bytes_max();
@@ -102,7 +106,8 @@ impl ClusterNode {
             fetched_within,
             body_max,
         };
-        // The peer is let go with this block, so that its connection closes, and the exchange ends, once its link is silent.
+        // The peer is let go with this block, so that its connection closes, and the exchange ends,
+        // once its link is silent.
         let begin = async move {
             let mut exchange = peer.connection.open(&message.encode_to_vec()).await?;
             Some((receive(&mut exchange, bytes_max).await?, exchange))
@@ -138,12 +143,14 @@ impl ClusterNode {
         })
     }
 
-    /// Returns the size limit of a peer's message with a cached response: the largest body that this node would cache, plus the head.
+    /// Returns the size limit of a peer's message with a cached response: the largest body that
+    /// this node would cache, plus the head.
     pub(super) fn shared_bytes_max(&self) -> usize {
         self.cache.store.body_max() + HEAD_BYTES_MAX
     }
 
-    /// Keeps a connection to each peer of the region whose link is not silent, while a route has a cache.
+    /// Keeps a connection to each peer of the region whose link is not silent, while a route has a
+    /// cache.
     pub(super) async fn connect_cache_peers(self: &Arc<Self>) -> Infallible {
         let mut tasks = JoinSet::new();
         let mut running = BTreeMap::<Arc<str>, AbortHandle>::new();

@@ -1,7 +1,9 @@
-//! Keeps a node from being ready before it has the cluster's replicated records, however it has joined.
+//! Keeps a node from being ready before it has the cluster's replicated records, however it has
+//! joined.
 //!
-//! A node that has never had them waits without a timeout if its configuration needs them: a rollout would otherwise end the last nodes that
-//! have them. A node that has them waits a few seconds for recent changes, and so starts during any partition.
+//! A node that has never had them waits without a timeout if its configuration needs them: a
+//! rollout would otherwise end the last nodes that have them. A node that has them waits a few
+//! seconds for recent changes, and so starts during any partition.
 
 use super::{CertificateSource, ClusterNode, MemberEnvironment};
 use crate::{
@@ -27,14 +29,16 @@ const UNNEEDED_MAX: Duration = Duration::from_secs(30);
 /// How long a node that has the records waits for recent changes.
 const RECENT_MAX: Duration = Duration::from_secs(5);
 
-/// How long all nodes have to be new before the cluster starts without records. A seed may lead to a further node meanwhile.
+/// How long all nodes have to be new before the cluster starts without records. A seed may lead to
+/// a further node meanwhile.
 const ALL_NEW_FOR: Duration = Duration::from_secs(2);
 /// The same while a DNS name of the seeds has no records, not even that of this node.
 const ALL_NEW_UNLISTED_FOR: Duration = Duration::from_secs(10);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pause between two searches, and what each linked peer adds to it, so that a large cluster gets no more requests than a small one.
+/// The pause between two searches, and what each linked peer adds to it, so that a large cluster
+/// gets no more requests than a small one.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 const SEARCH_INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
 /// Replaces `SEARCH_INTERVAL` in a long wait. A new link still starts a search at once.
@@ -51,7 +55,8 @@ pub(super) struct FirstSync {
     is_pending: AtomicBool,
     /// Whether an operator has told the node to stop waiting.
     is_overridden: AtomicBool,
-    /// Whether the node has searched in vain for so long that an operator should know, even if it does not need the records yet.
+    /// Whether the node has searched in vain for so long that an operator should know, even if it
+    /// does not need the records yet.
     is_overdue: AtomicBool,
     /// What the node waits for.
     pub(super) reason: Mutex<String>,
@@ -64,7 +69,8 @@ impl FirstSync {
     }
 }
 
-/// Whether a node would answer callers wrongly without the records, such as API keys, ACME certificates and documents.
+/// Whether a node would answer callers wrongly without the records, such as API keys, ACME
+/// certificates and documents.
 pub fn needs_records(gateway: &GatewayConfig) -> bool {
     gateway
         .providers
@@ -78,7 +84,8 @@ pub fn needs_records(gateway: &GatewayConfig) -> bool {
         || gateway.config.source == ConfigOrigin::Cluster
 }
 
-/// Whether a node should meet its peers before it serves. They also pass on the keys of other issuers.
+/// Whether a node should meet its peers before it serves. They also pass on the keys of other
+/// issuers.
 fn needs_peers(gateway: &GatewayConfig) -> bool {
     needs_records(gateway) || !gateway.providers.is_empty()
 }
@@ -97,7 +104,8 @@ impl ClusterNode {
         }
         self.first_sync.is_pending.store(true, SeqCst);
         *lock(&self.first_sync.reason) = "it has not joined its cluster yet".into();
-        // A node that has served without the records in its last run has no more reason to wait now.
+        // A node that has served without the records in its last run has no more reason to wait
+        // now.
         let has_waited = knows_peers && self.has_joined() && self.store.awaits_records();
         if is_member_elsewhere && !has_waited || needs_records(gateway) {
             records.start_catching_up(CatchUpReason::Joined);
@@ -107,7 +115,8 @@ impl ClusterNode {
         let _ = offload(&*self.world, move || store.set_awaits_records(true)).await;
     }
 
-    /// Makes a starting node wait for the records if its configuration has come to need them since `begin_catching_up`.
+    /// Makes a starting node wait for the records if its configuration has come to need them since
+    /// `begin_catching_up`.
     pub fn reconsider_catching_up(&self, records: &ReplicatedRecords, gateway: &GatewayConfig) {
         if self.first_sync.is_pending() && needs_records(gateway) {
             records.start_catching_up(CatchUpReason::Joined);
@@ -118,7 +127,8 @@ impl ClusterNode {
         !matches!(*self.certificate_source(), CertificateSource::Token(_))
     }
 
-    /// Whether `shoal cluster init` has created the cluster at this node, or its seeds name no other node.
+    /// Whether `shoal cluster init` has created the cluster at this node, or its seeds name no
+    /// other node.
     fn is_first_node(&self) -> bool {
         let own = self.peers.me().address;
         let is_own = |seed: &SeedAddress| {
@@ -163,8 +173,8 @@ impl ClusterNode {
         tokio::join!(finish, self.store_completeness(records));
     }
 
-    /// Lets a node that does not need the records serve after a while. It still lacks them, and says so to new nodes. Returns when an
-    /// operator overrides the wait.
+    /// Lets a node that does not need the records serve after a while. It still lacks them, and
+    /// says so to new nodes. Returns when an operator overrides the wait.
     async fn until_wait_is_waived(&self, environment: &MemberEnvironment) {
         let records = &environment.records;
         while !self.is_wait_overridden() {
@@ -309,7 +319,8 @@ impl ClusterNode {
         }
     }
 
-    /// Ends the wait for records and documents. Returns `false` if the node has not joined, because it could check no key at all.
+    /// Ends the wait for records and documents. Returns `false` if the node has not joined, because
+    /// it could check no key at all.
     pub fn override_wait(&self) -> bool {
         self.first_sync
             .is_overridden

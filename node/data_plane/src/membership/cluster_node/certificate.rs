@@ -42,11 +42,12 @@ pub(super) const HOPS: u32 = 2;
 /// How often certificate files of an operator are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The longest sleep while waiting for a certificate's renewal time. The wall clock is then read again, because an operator may have
-/// changed it.
+/// The longest sleep while waiting for a certificate's renewal time. The wall clock is then read
+/// again, because an operator may have changed it.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
 
-/// How long a node that has a certificate tries to join again with a token, before it checks whether that is still necessary.
+/// How long a node that has a certificate tries to join again with a token, before it checks
+/// whether that is still necessary.
 const REJOIN_MAX: Duration = Duration::from_secs(30);
 
 /// The pause after a failed renewal: if a new link or a lock-out is a reason to hurry, and at most.
@@ -55,7 +56,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 
 impl ClusterNode {
     pub(super) async fn certify(self: Arc<Self>) -> String {
-        // Drawn once. A new draw after a refused link could make the renewal due just when the node has missed a lock-out.
+        // Drawn once. A new draw after a refused link could make the renewal due just when the node
+        // has missed a lock-out.
         let mut chance = None;
         loop {
             let next = match &*self.certificate_source() {
@@ -124,8 +126,9 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Joins again with the join token that was not needed at the start, if the cluster has replaced its secrets while this node was down.
-    /// The node's certificate is still valid then, but no peer links with it.
+    /// Joins again with the join token that was not needed at the start, if the cluster has
+    /// replaced its secrets while this node was down. The node's certificate is still valid then,
+    /// but no peer links with it.
     async fn refresh_keyring(&self, tls: &TlsAuthenticator) {
         let token = self.spare_token().clone();
         let Some(token) = token.filter(|token| self.has_outdated_secrets(token)) else {
@@ -136,7 +139,8 @@ impl ClusterNode {
             "join",
             "the cluster has replaced its secrets: this node joins again with its join token",
         );
-        // Meanwhile the other nodes may accept this node's secrets again, and then there is nothing to request.
+        // Meanwhile the other nodes may accept this node's secrets again, and then there is nothing
+        // to request.
         let enrolled = match tokio::time::timeout(REJOIN_MAX, self.enrol_with_token(token)).await {
             Ok(Ok(enrolled)) => enrolled,
             Ok(Err(_)) => return *self.spare_token() = None,
@@ -161,9 +165,10 @@ impl ClusterNode {
         self.save_enrolment(enrolled, Some(number)).await;
     }
 
-    /// After peers have refused this node for different cluster secrets, decides whether its own are the outdated ones. Linked peers may be
-    /// outdated too, so it is true if there are none or more peers refuse than are linked, and also if the join token was signed with a key
-    /// that this node lacks.
+    /// After peers have refused this node for different cluster secrets, decides whether its own
+    /// are the outdated ones. Linked peers may be outdated too, so it is true if there are none or
+    /// more peers refuse than are linked, and also if the join token was signed with a key that
+    /// this node lacks.
     fn has_outdated_secrets(&self, token: &JoinToken) -> bool {
         let claims = token.unverified_grant();
         let verified = self.store.keyring().map(|keyring| {
@@ -210,7 +215,8 @@ impl ClusterNode {
             }
         }
         let mut links = self.peers.changes();
-        // A signer that has missed a lock-out would replace its admitted certificate by a refused one.
+        // A signer that has missed a lock-out would replace its admitted certificate by a refused
+        // one.
         let (validity, wall) = (tls.validity(), self.world.wall_time());
         let has_time = validity.not_before <= wall
             && wall + 10 * RETRY_MAX < validity.not_after
@@ -246,7 +252,8 @@ impl ClusterNode {
                 links.changed().await
             }
         ));
-        // A peer with other secrets refuses this node again and again, which must not lead to more renewal requests.
+        // A peer with other secrets refuses this node again and again, which must not lead to more
+        // renewal requests.
         while tls.validity() == before {
             tokio::select! {
                 biased;
@@ -265,7 +272,8 @@ impl ClusterNode {
         })
     }
 
-    /// Counts a renewal and adds its event. Call it before waiting for the disk, so that the counter rises together with the expiry metric.
+    /// Counts a renewal and adds its event. Call it before waiting for the disk, so that the
+    /// counter rises together with the expiry metric.
     fn count_renewal(&self, tls: &TlsAuthenticator) {
         self.renewals.fetch_add(1, Relaxed);
         let name = &*self.node_config.name;
@@ -303,7 +311,8 @@ impl ClusterNode {
         tls.replace(&enrolled.credentials)
             .map_err(|error| error.to_string())?;
         self.count_renewal(tls);
-        // The signer may not have the latest keys of a rotation yet, so the keyring of this node is replaced only by one that adds keys.
+        // The signer may not have the latest keys of a rotation yet, so the keyring of this node is
+        // replaced only by one that adds keys.
         let theirs = &enrolled.keyring;
         self.replace_keyring(|ours| {
             let adds_keys = |ours: &&Keyring| {
@@ -317,8 +326,8 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Renews this node's certificate by signing it with the region's CA, which this node holds. The old certificate is not checked: after
-    /// a wrong clock, it may be invalid for all members.
+    /// Renews this node's certificate by signing it with the region's CA, which this node holds.
+    /// The old certificate is not checked: after a wrong clock, it may be invalid for all members.
     async fn sign_own_renewal(
         &self,
         tls: &TlsAuthenticator,
@@ -372,7 +381,8 @@ impl ClusterNode {
         Err(last)
     }
 
-    /// Stores the certificate and keyring, and the number of the token that they were requested with.
+    /// Stores the certificate and keyring, and the number of the token that they were requested
+    /// with.
     async fn save_enrolment(&self, enrolled: EnrolledCredentials, token: Option<u64>) {
         let store = self.store.clone();
         let keep = move || {
@@ -408,7 +418,8 @@ impl ClusterNode {
                 // The first check reads the same files as the start.
                 Ok(()) if current.is_none() => {}
                 Ok(()) => self.count_renewal(tls),
-                // The files may have been read in the middle of a renewal; the next check reads them again.
+                // The files may have been read in the middle of a renewal; the next check reads
+                // them again.
                 Err(error) => {
                     self.log(
                         "certificate",
@@ -483,7 +494,8 @@ impl EnrolmentHosts for SeedHosts<'_> {
                      into [cluster]",
                 );
             }
-            // Linked peers have the same outdated secrets, so a node that joins again does not ask them.
+            // Linked peers have the same outdated secrets, so a node that joins again does not ask
+            // them.
             let linked: BTreeSet<SocketAddr> = self
                 .cluster_node
                 .peers
@@ -536,8 +548,8 @@ impl EnrolmentHosts for SeedHosts<'_> {
     }
 }
 
-/// The authenticator for outgoing connections of a node that joins with a token. It verifies the member, and presents no certificate
-/// itself.
+/// The authenticator for outgoing connections of a node that joins with a token. It verifies the
+/// member, and presents no certificate itself.
 struct OutgoingJoinAuthenticator(crate::membership::tls::JoinAuthenticator);
 
 impl PeerAuthenticator for OutgoingJoinAuthenticator {

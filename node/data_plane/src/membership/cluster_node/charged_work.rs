@@ -1,5 +1,6 @@
-//! Tells the other cluster members how many tokens were charged for an AI model's background job. The caller may fetch the job's result
-//! through any member, which would otherwise charge for it again.
+//! Tells the other cluster members how many tokens were charged for an AI model's background job.
+//! The caller may fetch the job's result through any member, which would otherwise charge for it
+//! again.
 
 use super::{ClusterNode, peer_handler::HOPS};
 use crate::bodies::cost::background::ChargedWork;
@@ -11,8 +12,8 @@ use std::sync::Arc;
 pub(super) const PAGE_PATH: &str = "/cost/charged";
 
 impl ClusterNode {
-    /// Tells the other members how many tokens were charged for an LLM's background job. No request waits for that. A member that misses it
-    /// may charge the job once more.
+    /// Tells the other members how many tokens were charged for an LLM's background job. No request
+    /// waits for that. A member that misses it may charge the job once more.
     pub(crate) fn tell_charged_work(self: &Arc<Self>, id: u64, tokens: u64) {
         // There is no runtime if the request ends because the process does.
         let (Ok(runtime), node) = (tokio::runtime::Handle::try_current(), self.clone()) else {

@@ -1,14 +1,14 @@
 //! Tracks stored peers that have departed, so that this node stops trying their addresses.
 //!
-//! A node keeps trying the addresses of its stored peers for as long as it runs. That reunites two halves of a cluster that have forgotten
-//! each other. It skips members that have left, or that the cluster forgot after less than a day: those find the cluster themselves when
-//! they return.
+//! A node keeps trying the addresses of its stored peers for as long as it runs. That reunites two
+//! halves of a cluster that have forgotten each other. It skips members that have left, or that the
+//! cluster forgot after less than a day: those find the cluster themselves when they return.
 
 use cluster::member::{ClusterView, MemberLiveness, REMEMBERED_FOR};
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-/// The limit on peers that are remembered as having left the cluster. It exceeds the number of peers that a node stores. The node keeps
-/// trying the addresses of any further ones.
+/// The limit on peers that are remembered as having left the cluster. It exceeds the number of
+/// peers that a node stores. The node keeps trying the addresses of any further ones.
 const DEPARTED_MAX: usize = 1_024;
 
 #[derive(Clone, Default)]
@@ -22,8 +22,8 @@ impl DepartedPeers {
         self.names.contains(name)
     }
 
-    /// Updates the departed peers from a new membership view. Returns the members that have vanished from it and can be deleted from the
-    /// stored peers too.
+    /// Updates the departed peers from a new membership view. Returns the members that have
+    /// vanished from it and can be deleted from the stored peers too.
     pub(super) fn update(&mut self, view: &Arc<ClusterView>, now: Instant) -> BTreeSet<Arc<str>> {
         self.names.retain(|name| !view.members.contains_key(name));
         let mut forgotten = BTreeSet::new();
@@ -35,7 +35,8 @@ impl DepartedPeers {
         for member in lost {
             let (is_departed, is_forgotten) = match member.liveness {
                 MemberLiveness::Alive => (false, false),
-                // One that keeps its name comes back to its address, and may be the only one that is up then.
+                // One that keeps its name comes back to its address, and may be the only one that
+                // is up then.
                 MemberLiveness::Left => (true, member.info.forget_after < REMEMBERED_FOR),
                 MemberLiveness::Gone { since } => {
                     let is_early = now < since + REMEMBERED_FOR;
@@ -59,8 +60,8 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    /// Lets member `b`, in the state `liveness`, vanish from the membership after `gone_for`. Returns whether its address is still tried,
-    /// and whether it stays among the stored peers.
+    /// Lets member `b`, in the state `liveness`, vanish from the membership after `gone_for`.
+    /// Returns whether its address is still tried, and whether it stays among the stored peers.
     fn afterwards(
         liveness: impl Fn(Instant) -> MemberLiveness,
         forget_after: Duration,

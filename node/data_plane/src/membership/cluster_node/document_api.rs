@@ -1,4 +1,5 @@
-//! Calls another cluster member's internal API for configuration documents, directly or through other members.
+//! Calls another cluster member's internal API for configuration documents, directly or through
+//! other members.
 
 use super::{ClusterNode, peer_handler::HOPS};
 use crate::membership::member_api::DocumentApiError;
@@ -25,7 +26,8 @@ impl ClusterNode {
         let within = within + self.extra_answer_time;
         match tokio::time::timeout(within, self.ask_with_retries(ask)).await {
             Ok(Ok(reply)) if reply.status == 200 => Ok(reply.body),
-            // An older release takes the query for a page of its admin API, and may refuse that before it looks at the path.
+            // An older release takes the query for a page of its admin API, and may refuse that
+            // before it looks at the path.
             Ok(Ok(reply)) if matches!(reply.status, 400 | 404) => Err(DocumentApiError::Unknown),
             Ok(Ok(reply)) => Err(DocumentApiError::Unreachable(
                 String::from_utf8_lossy(&reply.body).trim_end().into(),

@@ -8,12 +8,14 @@ use cluster::{World, offload};
 use serde_json::json;
 use std::sync::Weak;
 
-/// The internal API path at which members receive commands to drain an endpoint. It is not below `/v1`, because operators can request any
-/// such path of another member with a read. A release without it answers 404.
+/// The internal API path at which members receive commands to drain an endpoint. It is not below
+/// `/v1`, because operators can request any such path of another member with a read. A release
+/// without it answers 404.
 pub(super) const PAGE_PATH: &str = "/upstreams/order";
 
 impl ClusterNode {
-    /// Sends a command to begin or end an endpoint's drain to all other live members. The body of each answer is a `DrainOutcome`.
+    /// Sends a command to begin or end an endpoint's drain to all other live members. The body of
+    /// each answer is a `DrainOutcome`.
     pub async fn request_drain(&self, order: &MemberDrainRequest) -> Vec<MemberAnswer> {
         let mut answers = self
             .ask_all_members(
@@ -31,7 +33,8 @@ impl ClusterNode {
     }
 }
 
-/// Carries out a peer's drain order and returns the outcome as JSON. `None` for an order that this release does not know.
+/// Carries out a peer's drain order and returns the outcome as JSON. `None` for an order that this
+/// release does not know.
 pub(super) async fn page(
     orders: &Weak<dyn DrainRequests>,
     world: &dyn World,

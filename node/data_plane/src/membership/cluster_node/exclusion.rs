@@ -1,4 +1,5 @@
-//! Makes this node unready while the cluster refuses it for good, and reports refused nodes. `cluster::exclusion` has the rule.
+//! Makes this node unready while the cluster refuses it for good, and reports refused nodes.
+//! `cluster::exclusion` has the rule.
 
 use super::ClusterNode;
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
@@ -47,8 +48,8 @@ impl ClusterNode {
                 !is_fetching && replica.has_missed(theirs, records.wall())
             })
         };
-        // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer since has had it, or has its
-        // records from such a release.
+        // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer
+        // since has had it, or has its records from such a release.
         let has_removed = |theirs: OldRevocation| {
             let is_later = |seen| {
                 UNIX_EPOCH + Duration::from_millis(seen) > theirs.stamp.wall_time() + SPREAD_WITHIN
@@ -149,7 +150,8 @@ impl ClusterNode {
         }
     }
 
-    /// Returns the names of the nodes that run but are refused. A twin has its address added, because a member has the same name.
+    /// Returns the names of the nodes that run but are refused. A twin has its address added,
+    /// because a member has the same name.
     pub(super) fn refused_names(&self) -> Vec<String> {
         let name = |node: RefusedNode| {
             if node.is_twin {

@@ -1,4 +1,5 @@
-//! Reports what would end this node's certificate: a region without a signer, a renewal that fails, and a CA near its end.
+//! Reports what would end this node's certificate: a region without a signer, a renewal that fails,
+//! and a CA near its end.
 
 use super::{ClusterNode, keyring_survey::Question};
 use crate::{
@@ -40,7 +41,8 @@ impl ClusterNode {
         *known = failure.map(|why| (since, why.into()));
     }
 
-    /// The first member of a region asks all members if it knows no signer, because one in another region will do.
+    /// The first member of a region asks all members if it knows no signer, because one in another
+    /// region will do.
     pub(super) async fn watch_signers(&self) {
         let mut was_lacking = false;
         while self.cluster_config.tls.is_none() {

@@ -1,15 +1,16 @@
-//! Runs gossip. If peers know this node under a higher generation (the number that tells its runs apart), gossip restarts with a generation
-//! above that.
+//! Runs gossip. If peers know this node under a higher generation (the number that tells its runs
+//! apart), gossip restarts with a generation above that.
 
 use super::ClusterNode;
 use cluster::{gossip::GossipEndReason, offload};
 use std::time::Duration;
 
-/// The longest wait for the disk to store this node's new generation, the number by which gossip tells its runs apart.
+/// The longest wait for the disk to store this node's new generation, the number by which gossip
+/// tells its runs apart.
 const GENERATION_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The largest assumed error of a node's clock. A gossip generation (a node's run number, derived from its clock) that is further ahead is
-/// taken to be made up, and is not stored.
+/// The largest assumed error of a node's clock. A gossip generation (a node's run number, derived
+/// from its clock) that is further ahead is taken to be made up, and is not stored.
 const CLOCK_ERROR_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 
 impl ClusterNode {
@@ -47,11 +48,13 @@ impl ClusterNode {
         }
     }
 
-    /// Raises this node's gossip generation, which tells its runs apart, above one that other members know for it.
+    /// Raises this node's gossip generation, which tells its runs apart, above one that other
+    /// members know for it.
     async fn raise_generation(&self, generation: u64) {
         let generation = cluster::store::next_generation(Some(generation), self.world.wall_time());
         self.gossip.raise_generation(generation);
-        // A generation that no wrong clock explains was made up. It is not stored, so that the next start uses the clock again.
+        // A generation that no wrong clock explains was made up. It is not stored, so that the next
+        // start uses the clock again.
         if generation
             > cluster::store::next_generation(None, self.world.wall_time() + CLOCK_ERROR_MAX)
         {

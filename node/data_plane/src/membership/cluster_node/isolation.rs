@@ -1,4 +1,5 @@
-//! Publishes for how long this node has been cut off from other members, which requests compare with `stale_ok`.
+//! Publishes for how long this node has been cut off from other members, which requests compare
+//! with `stale_ok`.
 
 use super::ClusterNode;
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
@@ -10,8 +11,8 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 const MEMBERS_FOUND_WITHIN: Duration = Duration::from_secs(10);
 
 impl ClusterNode {
-    /// Returns for how long this node has been cut off from another region, or from half of its own. API keys that were revoked there
-    /// meanwhile may still be accepted here.
+    /// Returns for how long this node has been cut off from another region, or from half of its
+    /// own. API keys that were revoked there meanwhile may still be accepted here.
     pub(crate) fn region_silence(&self) -> Duration {
         Duration::from_millis(self.region_silence.load(Relaxed))
     }
@@ -28,7 +29,8 @@ impl ClusterNode {
             self.missed_members()
         };
         let mut isolation = lock(&self.isolation);
-        // The members of the previous run are listed for a day. A node that has never reached one stays cut off after that.
+        // The members of the previous run are listed for a day. A node that has never reached one
+        // stays cut off after that.
         let is_still_alone = self.peers.counts().linked.load(Relaxed) == 0
             && now >= self.known_at_start.1 + REMEMBERED_FOR;
         if !is_still_alone {
@@ -44,7 +46,8 @@ impl ClusterNode {
     }
 
     pub(super) fn report_stale_keys(&self, found: &mut FoundProblems) {
-        // The advice would be wrong for a node that the cluster refuses, and which gets no requests.
+        // The advice would be wrong for a node that the cluster refuses, and which gets no
+        // requests.
         if self
             .environment()
             .is_some_and(|environment| environment.status.is_refused())

@@ -1,4 +1,5 @@
-//! Shares the signing keys of JWT issuers between cluster members, so that an issuer is asked by one node and not by all of them.
+//! Shares the signing keys of JWT issuers between cluster members, so that an issuer is asked by
+//! one node and not by all of them.
 
 use super::ClusterNode;
 use crate::live::{
@@ -34,7 +35,8 @@ enum KeysReply {
     Error(String),
 }
 
-/// Answers a peer's request for an issuer's keys. Returns `None` if this node does not know the issuer.
+/// Answers a peer's request for an issuer's keys. Returns `None` if this node does not know the
+/// issuer.
 pub(super) async fn page(
     snapshot: &CurrentSnapshot,
     world: &dyn World,
@@ -52,7 +54,8 @@ pub(super) async fn page(
 }
 
 impl ClusterNode {
-    /// Returns the live member that runs `task` for the whole cluster. Members that see each other choose the same one.
+    /// Returns the live member that runs `task` for the whole cluster. Members that see each other
+    /// choose the same one.
     pub(super) fn chosen_member(&self, task: &str) -> Option<Arc<str>> {
         let view = self.gossip.view();
         let members: Vec<&Arc<str>> = view

@@ -1,4 +1,5 @@
-//! Asks all members about their keyrings, for the commands that change them. The answers contain no secrets.
+//! Asks all members about their keyrings, for the commands that change them. The answers contain no
+//! secrets.
 
 use super::ClusterNode;
 use crate::{membership::member_api::NO_SUCH_PATH, records::ReplicatedRecords};
@@ -109,7 +110,8 @@ impl ClusterNode {
         })
     }
 
-    /// Asks all members but `except` once. Pods without volumes are not missed once they have stopped.
+    /// Asks all members but `except` once. Pods without volumes are not missed once they have
+    /// stopped.
     pub(super) async fn survey(
         &self,
         question: &Question,
@@ -174,7 +176,8 @@ impl ClusterNode {
         }
     }
 
-    /// Waits until the live members have stored this node's keys for a purpose. Those that have not are among the missing.
+    /// Waits until the live members have stored this node's keys for a purpose. Those that have not
+    /// are among the missing.
     pub(super) async fn until_confirmed(
         &self,
         purpose: KeyPurpose,

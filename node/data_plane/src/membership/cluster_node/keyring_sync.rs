@@ -1,7 +1,8 @@
 //! Merges keyrings with peers, and tells them which certificate and which CAs this node has.
 //!
-//! The messages are addressed to no member, so no node can forward one for a node that is locked out. They need a certificate and no link,
-//! so a node that has missed a rotation gets the new keys too.
+//! The messages are addressed to no member, so no node can forward one for a node that is locked
+//! out. They need a certificate and no link, so a node that has missed a rotation gets the new keys
+//! too.
 
 use super::{ClusterNode, keyring_use::TICK};
 use crate::membership::tls::authority_id;

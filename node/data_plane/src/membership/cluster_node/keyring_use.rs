@@ -1,4 +1,5 @@
-//! The keyring that this node uses: applies its changes, stores them, and moves API keys to the active pepper.
+//! The keyring that this node uses: applies its changes, stores them, and moves API keys to the
+//! active pepper.
 
 use super::{CertificateSource, ClusterNode, local_node};
 use crate::{cache::key::CacheSecret, membership::tls::valid_authorities, queues::SigningKeys};
@@ -22,7 +23,8 @@ use tokio::{
 
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
-/// Keys move this long after a pepper became active. By then, a peer has either got the pepper or lost its link.
+/// Keys move this long after a pepper became active. By then, a peer has either got the pepper or
+/// lost its link.
 const MOVE_DELAY: Duration = Duration::from_secs(15);
 const MOVED_PER_TICK: usize = 1_000;
 
@@ -81,7 +83,8 @@ impl ClusterNode {
             .find(|authority| authority.region == *self.region())
     }
 
-    /// Switches to the keyring that `change` makes of the current one. Returns whether that is another.
+    /// Switches to the keyring that `change` makes of the current one. Returns whether that is
+    /// another.
     pub(super) fn replace_keyring(
         &self,
         change: impl FnOnce(Option<&Keyring>) -> Option<Keyring>,
@@ -165,7 +168,8 @@ impl ClusterNode {
         let stamped = *self.file_stamp();
         let looked = offload(&*self.world, move || {
             let stamp = disk.stamp(&directory.join(NODE_FILE)).ok();
-            // The content at the start is known. Opening the file without need could block a command of an operator.
+            // The content at the start is known. Opening the file without need could block a
+            // command of an operator.
             let changed = stamped.is_some() && stamp != stamped;
             // If an operator is writing at this moment, the next check reads the file.
             if !changed || store.reload().is_ok() {
@@ -243,7 +247,8 @@ impl ClusterNode {
             .map_or(wall, |at| at.min(wall))
     }
 
-    /// Forgets a removed pepper once no record needs it. If the peers have the same records, they need it too, and get it back.
+    /// Forgets a removed pepper once no record needs it. If the peers have the same records, they
+    /// need it too, and get it back.
     async fn settle_removed_peppers(&self) {
         let mut was_in_sync = false;
         loop {

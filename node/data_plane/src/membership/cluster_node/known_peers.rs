@@ -17,11 +17,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How often the known peers are saved to disk if there are new ones. It is short, because a node may stop soon after its start.
+/// How often the known peers are saved to disk if there are new ones. It is short, because a node
+/// may stop soon after its start.
 const SAVE_INTERVAL_NEW: Duration = Duration::from_secs(1);
-/// How often the known peers are saved to disk if new ones would replace others, or if the last write failed.
+/// How often the known peers are saved to disk if new ones would replace others, or if the last
+/// write failed.
 const SAVE_INTERVAL_FULL: Duration = Duration::from_secs(10);
-/// How often the known peers are saved to disk if only the time at which they were last seen has changed.
+/// How often the known peers are saved to disk if only the time at which they were last seen has
+/// changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(600);
 
 impl ClusterNode {
@@ -57,7 +60,8 @@ impl ClusterNode {
         }
     }
 
-    /// Stops trying the addresses of members that have left or are forgotten, and deletes the forgotten ones from the stored peers.
+    /// Stops trying the addresses of members that have left or are forgotten, and deletes the
+    /// forgotten ones from the stored peers.
     async fn forget_departed_peers(&self, view: &Arc<ClusterView>, now: Instant) {
         let forgotten = lock(&self.departed).update(view, now);
         if !forgotten.is_empty() {
@@ -86,8 +90,8 @@ impl ClusterNode {
         }
     }
 
-    /// If a live member is not yet stored on disk with its current address and generation, returns whether the list of stored peers has
-    /// room for more. Otherwise returns `None`.
+    /// If a live member is not yet stored on disk with its current address and generation, returns
+    /// whether the list of stored peers has room for more. Otherwise returns `None`.
     fn has_room_for_new_peers(&self, view: &ClusterView) -> Option<bool> {
         let saved = self.store.peers();
         let is_saved = |member: &Member| {
@@ -143,7 +147,8 @@ impl ClusterNode {
     }
 }
 
-/// How long until the first of several recurring jobs is due, each given by when it was last done and its interval.
+/// How long until the first of several recurring jobs is due, each given by when it was last done
+/// and its interval.
 fn time_until_due<const COUNT: usize>(
     now: Instant,
     done: [(Option<Instant>, Duration); COUNT],

@@ -1,4 +1,5 @@
-//! Sends, receives and forwards rate limit messages between nodes, and asks the node that owns a rate limit key whether to admit a request.
+//! Sends, receives and forwards rate limit messages between nodes, and asks the node that owns a
+//! rate limit key whether to admit a request.
 
 use super::ClusterNode;
 use actors::limiter::{
@@ -24,16 +25,18 @@ use std::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
-/// How long the computed next hops for rate limit messages are cached. Links may fail without a change of the membership.
+/// How long the computed next hops for rate limit messages are cached. Links may fail without a
+/// change of the membership.
 const ROUTES_REUSED_FOR: Duration = Duration::from_millis(500);
 
-/// How long the reset of a limit key waits for members to confirm it. It is sent again meanwhile, first after `RESEND_INTERVAL`.
+/// How long the reset of a limit key waits for members to confirm it. It is sent again meanwhile,
+/// first after `RESEND_INTERVAL`.
 const CONFIRM_WAIT_MAX: Duration = Duration::from_secs(2);
 const RESEND_INTERVAL: Duration = Duration::from_millis(300);
 const CONFIRM_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// For each member, the peers through which a rate limit message for it can be sent, best first. They are computed when needed, for one
-/// version of the membership.
+/// For each member, the peers through which a rate limit message for it can be sent, best first.
+/// They are computed when needed, for one version of the membership.
 #[derive(Default)]
 pub(super) struct MessageRoutes {
     view: u64,
@@ -85,7 +88,8 @@ pub(crate) enum RemoteDecisionResult {
 }
 
 impl ClusterNode {
-    /// Handles a rate limit message from a peer, or forwards it if it is addressed to another member.
+    /// Handles a rate limit message from a peer, or forwards it if it is addressed to another
+    /// member.
     pub(super) fn receive_limit_message(&self, from: &PeerInfo, message: LimitMessage) {
         if !message.to.is_empty() && *message.to != *self.node_config.name {
             if let Some(hops_left) = message.hops_left.min(HOPS_MAX).checked_sub(1) {
@@ -133,7 +137,8 @@ impl ClusterNode {
         }
     }
 
-    /// Asks the member that owns a rate limit key whether to admit a request, and waits for the reply as long as the limit allows.
+    /// Asks the member that owns a rate limit key whether to admit a request, and waits for the
+    /// reply as long as the limit allows.
     pub(crate) async fn request_decision(
         &self,
         check: &LimitCheck<'_>,
@@ -193,8 +198,8 @@ impl ClusterNode {
         }
     }
 
-    /// Resets the usage of a rate limit key on all members, and waits for their confirmation. Returns the members that have not confirmed
-    /// it.
+    /// Resets the usage of a rate limit key on all members, and waits for their confirmation.
+    /// Returns the members that have not confirmed it.
     pub async fn reset_key(&self, limit_key: LimitKey, window_start: WindowStart) -> Vec<Arc<str>> {
         let LimitKey { key, check, limit } = limit_key;
         let header = ItemHeader {
@@ -210,7 +215,8 @@ impl ClusterNode {
                 stamp: window_start.0,
             }),
         };
-        // This node first. Others take a reset as its word that it has applied it, and believe its next report of the key.
+        // This node first. Others take a reset as its word that it has applied it, and believe its
+        // next report of the key.
         let own_name = &self.node_config.name;
         let own_until = self.world.now() + RESEND_INTERVAL;
         let message = self.limit_message(own_name, false, vec![item]);
@@ -226,7 +232,8 @@ impl ClusterNode {
         {
             tokio::time::sleep(CONFIRM_CHECK_INTERVAL).await;
         }
-        // Releases up to 0.1.0 do not confirm, and reset the key again with each message. So the interval doubles.
+        // Releases up to 0.1.0 do not confirm, and reset the key again with each message. So the
+        // interval doubles.
         let mut resend_at = self.world.now();
         let mut intervals = Backoff::new(RESEND_INTERVAL, CONFIRM_WAIT_MAX);
         loop {
@@ -263,7 +270,8 @@ impl ClusterNode {
                             )
                         });
                     } else {
-                        // Lost messages are sent again. A member that cannot be reached gets the reset when it is back.
+                        // Lost messages are sent again. A member that cannot be reached gets the
+                        // reset when it is back.
                         self.send_limit_message(&member.name, message);
                     }
                 }
@@ -272,8 +280,8 @@ impl ClusterNode {
         }
     }
 
-    /// Builds a message about rate limits for a member. One for another region names its sender and destination, because other nodes
-    /// forward it.
+    /// Builds a message about rate limits for a member. One for another region names its sender and
+    /// destination, because other nodes forward it.
     fn limit_message(
         &self,
         to: &Arc<str>,
@@ -297,8 +305,8 @@ impl ClusterNode {
         }
     }
 
-    /// Sends a message about limits to a member, and returns whether there is a route to it. Inside a region it goes through a third member
-    /// only while the direct link does not work.
+    /// Sends a message about limits to a member, and returns whether there is a route to it. Inside
+    /// a region it goes through a third member only while the direct link does not work.
     fn send_limit_message(&self, to: &Arc<str>, message: LimitMessage) -> bool {
         if !message.to.is_empty() {
             return self.forward_limit_message(to, message, None);

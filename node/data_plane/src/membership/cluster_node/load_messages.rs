@@ -1,4 +1,5 @@
-//! Sends and receives messages about the load of services. They stay within a region, where every member has a link to every other.
+//! Sends and receives messages about the load of services. They stay within a region, where every
+//! member has a link to every other.
 
 use super::ClusterNode;
 use cluster::{
@@ -11,9 +12,10 @@ use cluster::{
 use std::sync::Arc;
 
 impl ClusterNode {
-    /// Returns this node and the members of its region whose links are alive, the longest-running first. The first one decides for the
-    /// region which services are overloaded: it has received load reports for longest, so a node that has just started never decides
-    /// without knowing the services.
+    /// Returns this node and the members of its region whose links are alive, the longest-running
+    /// first. The first one decides for the region which services are overloaded: it has received
+    /// load reports for longest, so a node that has just started never decides without knowing the
+    /// services.
     pub(crate) fn heard_in_region(&self) -> Vec<Arc<str>> {
         let view = self.gossip.view();
         let is_heard = |member: &&Member| {

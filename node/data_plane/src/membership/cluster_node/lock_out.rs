@@ -1,4 +1,5 @@
-//! Locks a node out of the cluster. The change is made at once, whichever members are missing, and spreads with the keyring.
+//! Locks a node out of the cluster. The change is made at once, whichever members are missing, and
+//! spreads with the keyring.
 
 use super::{
     ClusterNode, KeyringRefusal,
@@ -75,7 +76,8 @@ impl ClusterNode {
         }
         let regions = plan.regions(&request.regions);
         let is_done = plan.is_done() && regions.is_empty();
-        // A repetition replaces the token key again, because the node may have got another from members that were cut off.
+        // A repetition replaces the token key again, because the node may have got another from
+        // members that were cut off.
         if request.confirm {
             let authorities = regions
                 .iter()

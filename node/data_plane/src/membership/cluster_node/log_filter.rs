@@ -1,5 +1,5 @@
-//! Limits repeated log lines about the cluster. Any program that can reach the port for peers can cause errors as often as it connects,
-//! and must not fill the log.
+//! Limits repeated log lines about the cluster. Any program that can reach the port for peers can
+//! cause errors as often as it connects, and must not fill the log.
 
 use crate::telemetry::log_throttle::LogThrottle;
 use std::{
@@ -15,14 +15,15 @@ const LINES_MAX: usize = 100;
 
 #[derive(Default)]
 pub(super) struct LogFilter {
-    /// The last log line about each subject, and when it was logged. Bounded by `LINES_MAX` for each interval.
+    /// The last log line about each subject, and when it was logged. Bounded by `LINES_MAX` for
+    /// each interval.
     lines: BTreeMap<String, (String, Instant)>,
     throttle: LogThrottle<{ INTERVAL.as_secs() }, LINES_MAX>,
 }
 
 impl LogFilter {
-    /// Returns `None` if the log line is to be suppressed. Otherwise returns how many lines were dropped since the last one because there
-    /// were too many.
+    /// Returns `None` if the log line is to be suppressed. Otherwise returns how many lines were
+    /// dropped since the last one because there were too many.
     pub(super) fn admit(&mut self, about: &str, line: &str, now: Instant) -> Option<u64> {
         if self.lines.get(about).is_some_and(|(before, at)| {
             before == line && now.saturating_duration_since(*at) < INTERVAL

@@ -1,6 +1,7 @@
 //! Reports members that join, leave, fail and return, for the log and the events of this node.
 //!
-//! Changes within about a second are reported together, so that a cluster's startup or a region's partition takes only a few log lines.
+//! Changes within about a second are reported together, so that a cluster's startup or a region's
+//! partition takes only a few log lines.
 
 use cluster::member::{ClusterView, MemberLiveness};
 use std::{
@@ -10,17 +11,20 @@ use std::{
 };
 use strum::IntoStaticStr;
 
-/// Membership changes are logged together once there was no new one for this long, and after `LONGEST` at the latest.
+/// Membership changes are logged together once there was no new one for this long, and after
+/// `LONGEST` at the latest.
 const QUIET: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(5);
 
 /// The limit on member names in one log line. Further members are only counted.
 const NAMES_MAX: usize = 20;
 
-/// The liveness and generation (run number) of each other cluster member by name, as used to detect membership changes for the log.
+/// The liveness and generation (run number) of each other cluster member by name, as used to detect
+/// membership changes for the log.
 type LoggedMembers = BTreeMap<Arc<str>, (MemberLiveness, u64)>;
 
-/// The limit on members with the same membership change that each get an entry in the event log. More members share one entry.
+/// The limit on members with the same membership change that each get an entry in the event log.
+/// More members share one entry.
 const EVENTS_MAX: usize = 5;
 
 /// One log line about members that have had the same event, such as joining.
@@ -30,18 +34,21 @@ pub(super) struct MemberReport {
     /// How long the cluster members in this report were unreachable.
     gone_for: Duration,
     names: Vec<Arc<str>>,
-    /// Whether the report lists the members that this node found when it started, rather than ones that have joined since.
+    /// Whether the report lists the members that this node found when it started, rather than ones
+    /// that have joined since.
     is_first: bool,
 }
 
 #[derive(Default)]
 pub(super) struct MemberLog {
     members: LoggedMembers,
-    /// The members' state in the last log lines. Changes that were undone since then are not logged.
+    /// The members' state in the last log lines. Changes that were undone since then are not
+    /// logged.
     reported: LoggedMembers,
     /// The times of the first and the latest membership change that have not been logged yet.
     pending: Option<(Instant, Instant)>,
-    /// Whether anything was logged before. Members that this node finds when it starts have not just joined.
+    /// Whether anything was logged before. Members that this node finds when it starts have not
+    /// just joined.
     has_reported: bool,
 }
 
@@ -111,7 +118,8 @@ impl MemberLog {
         reports.into_iter().map(report).collect()
     }
 
-    /// Returns the membership changes that are not logged yet, each with how long the member was gone.
+    /// Returns the membership changes that are not logged yet, each with how long the member was
+    /// gone.
     fn unreported_events(
         &self,
         now: Instant,
@@ -141,8 +149,9 @@ impl MemberReport {
         }
     }
 
-    /// Returns the event log entries for this membership change, as pairs of member name and text. There is usually one for each member, so
-    /// that nodes report the same event about a member although they may have seen others at the same time.
+    /// Returns the event log entries for this membership change, as pairs of member name and text.
+    /// There is usually one for each member, so that nodes report the same event about a member
+    /// although they may have seen others at the same time.
     pub(super) fn events(&self) -> Vec<(String, String)> {
         if self.is_first || self.names.len() > EVENTS_MAX {
             return vec![(self.names.join(", "), self.line())];
@@ -237,8 +246,8 @@ fn line(event: MemberEvent, gone_for: Duration, names: &[Arc<str>], has_reported
 mod tests {
     use super::*;
 
-    /// Checks the log lines of the node `me`. Each of `seconds` has a time and the members that it sees from then on: `b` is alive, `b!` is
-    /// gone, `b.` has left, and `b2` has restarted.
+    /// Checks the log lines of the node `me`. Each of `seconds` has a time and the members that it
+    /// sees from then on: `b` is alive, `b!` is gone, `b.` has left, and `b2` has restarted.
     fn check(seconds: &[(u64, &str)], expected: &[&str]) {
         let start = Instant::now();
         let (mut log, mut lines) = (MemberLog::default(), Vec::new());

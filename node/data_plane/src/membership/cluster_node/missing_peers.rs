@@ -1,4 +1,5 @@
-//! Reports the peers that this node knows from an earlier run but has not found since its start, and finds out which of them have left.
+//! Reports the peers that this node knows from an earlier run but has not found since its start,
+//! and finds out which of them have left.
 
 use super::{
     ClusterNode,
@@ -26,15 +27,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LOGGED_AFTER: Duration = Duration::from_secs(8);
 
 impl ClusterNode {
-    /// Returns the membership for the admin API, metrics and commands that members have to confirm: that of gossip, plus the peers from an
-    /// earlier run that were not found, listed as gone.
+    /// Returns the membership for the admin API, metrics and commands that members have to confirm:
+    /// that of gossip, plus the peers from an earlier run that were not found, listed as gone.
     pub fn operator_view(&self) -> Arc<ClusterView> {
         let view = self.gossip.view();
         self.remembered_peers(&view).add_to(view.clone())
     }
 
-    /// Counts the peers in this region, and the whole regions, that this node knows from an earlier run and has not found since its start.
-    /// This is cheap once none is missing.
+    /// Counts the peers in this region, and the whole regions, that this node knows from an earlier
+    /// run and has not found since its start. This is cheap once none is missing.
     pub(super) fn missed_members(&self) -> MissedNodes {
         let remembered = lock(&self.remembered);
         if remembered.missing().next().is_none() {
@@ -69,8 +70,9 @@ impl ClusterNode {
         remembered
     }
 
-    /// Removes from the cluster's membership the peers in `scope` (one member or a region) that this node knows from an earlier run and has
-    /// not found since its start. Returns whether there are any.
+    /// Removes from the cluster's membership the peers in `scope` (one member or a region) that
+    /// this node knows from an earlier run and has not found since its start. Returns whether there
+    /// are any.
     pub(super) fn forget_missing_peers(&self, scope: &ForgetScope) -> bool {
         let is_meant = |peer: &&KnownPeer| match scope {
             ForgetScope::Member(name) => peer.name == *name,
@@ -88,7 +90,8 @@ impl ClusterNode {
             .is_some()
     }
 
-    /// Asks a member about missing peers, and logs those that stay missing. Returns once none is missing.
+    /// Asks a member about missing peers, and logs those that stay missing. Returns once none is
+    /// missing.
     pub(super) async fn watch_missing_peers(&self) {
         let mut has_asked = false;
         let mut has_logged = false;
@@ -139,7 +142,8 @@ impl ClusterNode {
         }
     }
 
-    /// Marks the stored peers that are no longer cluster members, so that they are not reported as missing after a restart.
+    /// Marks the stored peers that are no longer cluster members, so that they are not reported as
+    /// missing after a restart.
     pub(super) async fn mark_former_peers(&self) {
         let view = self.operator_view();
         let is_former = move |peer: &KnownPeer| !view.members.contains_key(&peer.name);

@@ -1,15 +1,16 @@
 //! Decides whether a node that has just started and the other members see each other.
 //!
-//! Nodes report the usage of quotas to the members of their view, and gossip brings a new member into the views a second or more after its
-//! links are up. Until then the node and its peers would each admit all that is left of a quota.
+//! Nodes report the usage of quotas to the members of their view, and gossip brings a new member
+//! into the views a second or more after its links are up. Until then the node and its peers would
+//! each admit all that is left of a quota.
 
 use super::admin_backend::read_seen_members;
 use cluster::member::ClusterView;
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Whether gossip and the open links agree: every linked peer is alive with its generation, and every live member of this region is linked.
-/// False without links.
+/// Whether gossip and the open links agree: every linked peer is alive with its generation, and
+/// every live member of this region is linked. False without links.
 pub(super) fn matches_links(view: &ClusterView, linked: &BTreeMap<Arc<str>, u64>) -> bool {
     let mut neighbours = view
         .of_region(&view.region)
@@ -21,8 +22,8 @@ pub(super) fn matches_links(view: &ClusterView, linked: &BTreeMap<Arc<str>, u64>
         && neighbours.all(|member| linked.contains_key(&member.name))
 }
 
-/// Whether another member sees this node as alive in its current run, and sees no live member that this node does not. `page` is that
-/// member's response to `/v1/sees`.
+/// Whether another member sees this node as alive in its current run, and sees no live member that
+/// this node does not. `page` is that member's response to `/v1/sees`.
 pub(super) fn matches_page(view: &ClusterView, page: &Value) -> bool {
     let Some(page) = read_seen_members(page) else {
         return false;

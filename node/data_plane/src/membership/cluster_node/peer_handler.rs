@@ -1,4 +1,5 @@
-//! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
+//! Handles what peers send: frames, questions about members, and certificate requests. Also sends
+//! gossip over the links.
 
 use super::{
     ClusterNode, document_api, drain_requests, issuer_keys, keyring_survey, keyring_sync,
@@ -31,8 +32,9 @@ use std::{
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
 };
 
-/// The limit on hops of a request for another member. The longest way leads through the representatives (members that connect regions) of
-/// this region, of one in between and of the member's region, and then to the member.
+/// The limit on hops of a request for another member. The longest way leads through the
+/// representatives (members that connect regions) of this region, of one in between and of the
+/// member's region, and then to the member.
 pub(super) const HOPS: u32 = 4;
 
 /// Most members that are asked whether they can sign a certificate.
@@ -143,7 +145,8 @@ impl PeerHandler for ClusterPeerHandler {
             "refuses this node"
         };
         let text = format!("{verb}: {}", refused.message);
-        // Incoming connections have another source port each time, so that the port is not part of the key.
+        // Incoming connections have another source port each time, so that the port is not part of
+        // the key.
         cluster_node.log_as(
             &format!("link {name}{} {verb}", address.ip()),
             &text,
@@ -233,7 +236,8 @@ impl GossipTransport for LinkGossipTransport {
 }
 
 impl ClusterNode {
-    /// Returns the address of a random linked peer for gossip: from this region if `ring` is the region's, otherwise from another region.
+    /// Returns the address of a random linked peer for gossip: from this region if `ring` is the
+    /// region's, otherwise from another region.
     fn random_peer(&self, ring: gossip::RingScope) -> Option<SocketAddr> {
         let mut peers: Vec<Arc<PeerInfo>> = self
             .peers
@@ -268,7 +272,8 @@ impl ClusterNode {
             .collect()
     }
 
-    /// Answers a peer's request for an API path if it is addressed to this node, and otherwise forwards it towards the addressed member.
+    /// Answers a peer's request for an API path if it is addressed to this node, and otherwise
+    /// forwards it towards the addressed member.
     async fn member_page(self: &Arc<Self>, from: &str, ask: AskRequest) -> AskReply {
         if ask.to.is_empty() && ask.path == keyring_sync::PAGE_PATH {
             return reply_with(self.answer_keyring_message(from, &ask.query));
@@ -300,7 +305,8 @@ impl ClusterNode {
         }
     }
 
-    /// Sends an API request towards a cluster member, over the nearest peer first, until one responds.
+    /// Sends an API request towards a cluster member, over the nearest peer first, until one
+    /// responds.
     pub(super) async fn forward_ask(
         &self,
         from: Option<&str>,
@@ -422,10 +428,12 @@ impl ClusterNode {
         from: Option<Arc<str>>,
         mut request: EnrolRequest,
     ) -> Result<EnrolReply, Refusal> {
-        // The sender may be untrusted, and a high number would make all members forward the request.
+        // The sender may be untrusted, and a high number would make all members forward the
+        // request.
         request.hops_left = request.hops_left.min(super::certificate::HOPS);
         let certificate_request = CertificateRequest::from_wire(&request)?;
-        // A forwarded request has the member that forwarded it as `from`, so only whether there is a certificate can be checked here.
+        // A forwarded request has the member that forwarded it as `from`, so only whether there is
+        // a certificate can be checked here.
         if let (EnrolmentProof::Renewal { .. }, None) = (&certificate_request.proof, &from) {
             return Err(refusal(
                 Reason::Anonymous,

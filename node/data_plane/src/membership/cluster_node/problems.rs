@@ -1,4 +1,5 @@
-//! The problems of the cluster as this node sees it: absent members, broken links, views and configurations that differ, and its own clock.
+//! The problems of the cluster as this node sees it: absent members, broken links, views and
+//! configurations that differ, and its own clock.
 
 use super::ClusterNode;
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
@@ -11,8 +12,8 @@ use cluster::{
 use config::format_duration;
 use std::{sync::Arc, time::Duration};
 
-/// The clock difference that counts as a wrong clock. From there on, tokens and certificates may be taken for expired or not yet valid, and
-/// quotas begin at other times.
+/// The clock difference that counts as a wrong clock. From there on, tokens and certificates may be
+/// taken for expired or not yet valid, and quotas begin at other times.
 const CLOCK_WRONG: Duration = Duration::from_secs(30);
 const CLOCK_DIFFERS: Duration = Duration::from_secs(1);
 
@@ -86,7 +87,8 @@ impl ClusterNode {
         }
     }
 
-    /// Reports the live members to which this node should have a link and has none. Both ends use the same subject.
+    /// Reports the live members to which this node should have a link and has none. Both ends use
+    /// the same subject.
     fn report_broken_links(&self, found: &mut FoundProblems) {
         let view = self.gossip.view();
         let failures = self.peers.failed_links();
@@ -110,8 +112,9 @@ impl ClusterNode {
     }
 }
 
-/// Decides whether this node's clock is a problem. `offsets` say by how many microseconds the clocks of peers are ahead. This node is
-/// blamed if it differs from more than half of them, so both of two nodes are.
+/// Decides whether this node's clock is a problem. `offsets` say by how many microseconds the
+/// clocks of peers are ahead. This node is blamed if it differs from more than half of them, so
+/// both of two nodes are.
 fn judge_clock(mut offsets: Vec<(Arc<str>, i64)>) -> Option<(ProblemKind, String)> {
     offsets.sort_by_key(|(_, offset)| offset.unsigned_abs());
     let (peer, offset) = offsets.get(offsets.len().checked_sub(1)? / 2)?;

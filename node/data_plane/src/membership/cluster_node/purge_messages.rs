@@ -1,4 +1,5 @@
-//! Sends and receives cache purges, and asks members to confirm that they have applied a purge. `cluster::purges` has the logic.
+//! Sends and receives cache purges, and asks members to confirm that they have applied a purge.
+//! `cluster::purges` has the logic.
 
 use super::{ClusterNode, peer_handler::HOPS};
 use bytes::Bytes;
@@ -18,7 +19,8 @@ const PUSH_INTERVAL: Duration = Duration::from_millis(10);
 /// How often this node sends peers its positions in the logs of cache purges.
 const POSITIONS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a member waits for a purge before it says that it lacks it. A lost frame is sent again within this time.
+/// How long a member waits for a purge before it says that it lacks it. A lost frame is sent again
+/// within this time.
 const CONFIRM_WAIT: Duration = Duration::from_millis(2500);
 
 impl ClusterNode {
@@ -50,7 +52,8 @@ impl ClusterNode {
         }
     }
 
-    /// Returns the digests of the cached routes of this node and of other nodes, as pairs of hop count and digest, for sending to peers.
+    /// Returns the digests of the cached routes of this node and of other nodes, as pairs of hop
+    /// count and digest, for sending to peers.
     fn known_caches(&self) -> Vec<(u64, u64)> {
         let mut others = lock(&self.other_caches);
         others.forget_silent(self.world.now());
@@ -88,8 +91,8 @@ impl ClusterNode {
         }
     }
 
-    /// Sends peers this node's positions in the purge logs. A cluster without a cache sends nothing. A node without one still passes on the
-    /// purges of others.
+    /// Sends peers this node's positions in the purge logs. A cluster without a cache sends
+    /// nothing. A node without one still passes on the purges of others.
     pub(super) fn tell_purge_positions<'a>(&self, peers: impl IntoIterator<Item = &'a str>) {
         let is_concerned = self.has_purging_peers.load(Relaxed)
             || self
@@ -138,7 +141,8 @@ impl ClusterNode {
         }
     }
 
-    /// Waits until a member has applied all cache purges before `position`. The error says why that could not be confirmed.
+    /// Waits until a member has applied all cache purges before `position`. The error says why that
+    /// could not be confirmed.
     pub async fn confirm_purge(&self, member: &str, position: PurgePosition) -> Result<(), String> {
         let ask = AskRequest {
             to: member.into(),
@@ -161,8 +165,8 @@ impl ClusterNode {
         }
     }
 
-    /// Answers a peer that asks whether this node has applied all cache purges up to the log position in `query`: with an empty body if so,
-    /// else with the reason.
+    /// Answers a peer that asks whether this node has applied all cache purges up to the log
+    /// position in `query`: with an empty body if so, else with the reason.
     pub(super) async fn purge_page(&self, query: &str) -> Bytes {
         let position = query.split_once('&').and_then(|(log, next)| {
             Some(PurgePosition {

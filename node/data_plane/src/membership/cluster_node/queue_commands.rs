@@ -1,4 +1,5 @@
-//! Forwards an operator's queue command to the other cluster members, and publishes this node's queue backlog to them.
+//! Forwards an operator's queue command to the other cluster members, and publishes this node's
+//! queue backlog to them.
 
 use super::ClusterNode;
 use crate::{
@@ -13,7 +14,8 @@ use std::sync::{Arc, Weak};
 pub(super) const PAGE_PATH: &str = "/queues/order";
 
 impl ClusterNode {
-    /// Whether another member has a name that `is_named` accepts, also one that is gone or has left.
+    /// Whether another member has a name that `is_named` accepts, also one that is gone or has
+    /// left.
     pub(crate) fn knows_other(&self, is_named: impl Fn(&str) -> bool) -> bool {
         let view = self.gossip.view();
         view.members
@@ -55,8 +57,8 @@ fn query_of(command: &QueueCommand) -> String {
     config::percent::encode(&serde_json::json!(command).to_string()).to_string()
 }
 
-/// Carries out an operator's queue command that a peer has forwarded, and returns the result as JSON. `None` for a command that this
-/// release does not know.
+/// Carries out an operator's queue command that a peer has forwarded, and returns the result as
+/// JSON. `None` for a command that this release does not know.
 pub(super) async fn page(queues: &Weak<dyn QueueCommands>, query: &str) -> Option<Bytes> {
     let command = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
     Some(

@@ -1,5 +1,5 @@
-//! Fetches quota usage from peers when a node starts, because its disk may be empty or outdated. Then waits until the node and its peers
-//! report new usage to each other.
+//! Fetches quota usage from peers when a node starts, because its disk may be empty or outdated.
+//! Then waits until the node and its peers report new usage to each other.
 
 use super::{CertificateSource, ClusterNode, admin_backend::SEES_PATH, mutual_view};
 use actors::limiter::SHARDS;
@@ -12,20 +12,24 @@ use cluster::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// The path at which only peers can fetch the usage of quotas. Its query is the first shard that is requested.
+/// The path at which only peers can fetch the usage of quotas. Its query is the first shard that is
+/// requested.
 pub(super) const PAGE_PATH: &str = "/quotas";
 
-/// A reply with quota usage ends after the limiter shard with which it reaches this many rows, of 48 bytes each.
+/// A reply with quota usage ends after the limiter shard with which it reaches this many rows, of
+/// 48 bytes each.
 const ROWS_ENOUGH: usize = 5_000;
 
-/// The limit on rows in one reply with quota usage. Usage of keys that are left out is requested when the keys are used.
+/// The limit on rows in one reply with quota usage. Usage of keys that are left out is requested
+/// when the keys are used.
 const ROWS_MAX: usize = 40_000;
 
-/// The interval at which a starting node again requests quota usage from peers that have not replied yet.
+/// The interval at which a starting node again requests quota usage from peers that have not
+/// replied yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pause between two rounds in which a starting node asks members which members they see. It is multiplied by the number asked, so that
-/// a large cluster gets no more requests than a small one.
+/// The pause between two rounds in which a starting node asks members which members they see. It is
+/// multiplied by the number asked, so that a large cluster gets no more requests than a small one.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(20);
 
 /// The result of asking a peer for its usage of quotas.
@@ -36,8 +40,8 @@ enum PeerQuotas {
     StillStarting,
 }
 
-/// Returns one page of quota usage for a peer: the limiter shard at which the next page begins, whether this node still waits for its own
-/// peers' usage, and the usage rows.
+/// Returns one page of quota usage for a peer: the limiter shard at which the next page begins,
+/// whether this node still waits for its own peers' usage, and the usage rows.
 pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes> {
     let from: usize = from.parse().ok().filter(|from| *from < SHARDS)?;
     let limiter = cluster_node.limiter.clone();
@@ -60,14 +64,16 @@ pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes
 }
 
 impl ClusterNode {
-    /// Whether the cluster may have other nodes, from which a starting node should fetch how much of each quota is used.
+    /// Whether the cluster may have other nodes, from which a starting node should fetch how much
+    /// of each quota is used.
     pub fn expects_peers(&self) -> bool {
         self.known_at_start.0 > 0
             || !self.cluster_config.join.is_empty()
             || matches!(*self.certificate_source(), CertificateSource::Token(_))
     }
 
-    /// Returns once this node knows what its peers have used of quotas, and both sides report to each other what they use from now on.
+    /// Returns once this node knows what its peers have used of quotas, and both sides report to
+    /// each other what they use from now on.
     pub(crate) async fn join_quota_counting(&self) {
         if self.seed_addresses().await.is_empty() {
             // This is the first node of its cluster.
@@ -111,8 +117,9 @@ impl ClusterNode {
         }
     }
 
-    /// Fetches the usage of quotas from connected peers. Returns once all of them have replied, and either one of them knew the usage, or
-    /// as many peers as this node knew before its start have replied that they have just started too.
+    /// Fetches the usage of quotas from connected peers. Returns once all of them have replied, and
+    /// either one of them knew the usage, or as many peers as this node knew before its start have
+    /// replied that they have just started too.
     async fn fetch_quotas(&self) {
         let mut results: BTreeMap<Arc<str>, PeerQuotas> = BTreeMap::new();
         loop {
@@ -149,7 +156,8 @@ impl ClusterNode {
             let AskReply { status, body, .. } = self.peers.ask(peer, ask).await.ok()?;
             let (Some(([then, is_starting], rows)), 200) = (body.split_first_chunk(), status)
             else {
-                // Releases up to 0.1.0 do not serve this page, and send the usage of a key when it is used.
+                // Releases up to 0.1.0 do not serve this page, and send the usage of a key when it
+                // is used.
                 return Some(PeerQuotas::Received);
             };
             if usize::from(*then) <= next {

@@ -1,4 +1,5 @@
-//! Finds out for a new node whether any other node has the cluster's records. `cluster::first_sync` has the rule.
+//! Finds out for a new node whether any other node has the cluster's records. `cluster::first_sync`
+//! has the rule.
 
 use super::{ClusterNode, peer_handler::HOPS};
 use bytes::Bytes;
@@ -96,7 +97,8 @@ impl ClusterNode {
         }
     }
 
-    /// Returns the nodes that this one knows of, or else describes the seeds at which it has reached no node.
+    /// Returns the nodes that this one knows of, or else describes the seeds at which it has
+    /// reached no node.
     pub(super) fn named_nodes(&self) -> Result<BTreeSet<Arc<str>>, Vec<String>> {
         let seeds = lock(&self.resolved_seeds)
             .clone()
@@ -119,7 +121,8 @@ impl ClusterNode {
                 ));
             }
         }
-        // A DNS name lists all nodes of this region that still exist. Without one, any member that is gone may come back with the records.
+        // A DNS name lists all nodes of this region that still exist. Without one, any member that
+        // is gone may come back with the records.
         let is_listed = self
             .cluster_config
             .join

@@ -1,9 +1,11 @@
-//! Keeps the replicated records (clients, API keys, certificates and so on) of this node and its peers in sync.
+//! Keeps the replicated records (clients, API keys, certificates and so on) of this node and its
+//! peers in sync.
 //!
-//! A node sends each changed record to all connected peers. A receiver forwards it to other regions, unless it knew the record already.
-//! Each batch carries the sender's root hash over all of its records. If that hash differs from this node's for longer than a batch is
-//! under way, this node fetches what it lacks: the hashes of branches, then of the leaves that differ, the versions in those leaves, and
-//! the records. The peer does the same, and then both have the same records.
+//! A node sends each changed record to all connected peers. A receiver forwards it to other
+//! regions, unless it knew the record already. Each batch carries the sender's root hash over all
+//! of its records. If that hash differs from this node's for longer than a batch is under way, this
+//! node fetches what it lacks: the hashes of branches, then of the leaves that differ, the versions
+//! in those leaves, and the records. The peer does the same, and then both have the same records.
 
 mod comparison;
 mod confirmation;
@@ -43,13 +45,16 @@ use tokio::sync::Notify;
 /// Path prefix of the internal API by which peers compare and fetch replicated records.
 pub(super) const PAGE_PREFIX: &str = "/records/";
 
-/// The limit on record batches that wait to be merged. Records of a batch that is dropped are fetched later.
+/// The limit on record batches that wait to be merged. Records of a batch that is dropped are
+/// fetched later.
 const RECEIVED_MAX: usize = 256;
 
-/// How often the root hash of this node's replicated records is sent to one peer, even if it has not changed.
+/// How often the root hash of this node's replicated records is sent to one peer, even if it has
+/// not changed.
 const ROOT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Larger changes are not pushed to other regions, whose nodes fetch them at the pace of the line. Gossip would wait behind them.
+/// Larger changes are not pushed to other regions, whose nodes fetch them at the pace of the line.
+/// Gossip would wait behind them.
 const PUSHED_FAR_MAX: usize = 32 << 10;
 
 #[derive(Default)]
@@ -82,7 +87,8 @@ impl RecordSync {
 }
 
 impl ClusterNode {
-    /// Queues a peer's batch of replicated records for merging. Never waits, because the peer connection reads nothing else meanwhile.
+    /// Queues a peer's batch of replicated records for merging. Never waits, because the peer
+    /// connection reads nothing else meanwhile.
     pub(super) fn receive_batch(&self, from: &PeerInfo, root: u128, batch: Bytes) {
         let mut waiting = self.record_sync.waiting();
         if waiting.len() < RECEIVED_MAX {
@@ -97,7 +103,8 @@ impl ClusterNode {
         self.record_sync.some.notify_one();
     }
 
-    /// Sends the root hash of this node's replicated records to a peer, which compares it with its own.
+    /// Sends the root hash of this node's replicated records to a peer, which compares it with its
+    /// own.
     pub(super) fn send_root(&self, to: &str) {
         if let Some(environment) = self.environment() {
             self.peers.send_to_node(
@@ -143,7 +150,8 @@ impl ClusterNode {
         }
     }
 
-    /// Keeps this node's replicated records in sync with those of its peers, for as long as the node runs.
+    /// Keeps this node's replicated records in sync with those of its peers, for as long as the
+    /// node runs.
     pub(super) async fn sync_records(&self) -> String {
         let Some(environment) = self.environment() else {
             return "the node has not started".into();
@@ -261,7 +269,8 @@ impl ClusterNode {
         }
     }
 
-    /// Merges replicated records from a peer, forwards those that are new, and sends the peer those that it lacks.
+    /// Merges replicated records from a peer, forwards those that are new, and sends the peer those
+    /// that it lacks.
     async fn merge_records(
         &self,
         records: &Arc<ReplicatedRecords>,
@@ -308,7 +317,8 @@ impl ClusterNode {
         result
     }
 
-    /// Sends records to the peers that may not have got them from their sender, which has sent them on all its links inside its region.
+    /// Sends records to the peers that may not have got them from their sender, which has sent them
+    /// on all its links inside its region.
     fn forward_records(&self, changed: &[Record], from: &str, region: &str) {
         let view = self.gossip.view();
         let is_unreached = |peer: &PeerInfo| {

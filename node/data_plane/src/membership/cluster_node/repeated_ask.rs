@@ -1,6 +1,7 @@
 //! Retries a request to a cluster member when the connection to that member has just closed.
 //!
-//! All peer connections of a node close at once when the certificate that they were opened with expires. They are reopened a moment later.
+//! All peer connections of a node close at once when the certificate that they were opened with
+//! expires. They are reopened a moment later.
 
 use super::ClusterNode;
 use cluster::{
@@ -9,12 +10,14 @@ use cluster::{
 };
 use std::time::Duration;
 
-/// The pauses between retries of a request to another cluster member. Together they outlast the first attempts of both sides to reconnect.
+/// The pauses between retries of a request to another cluster member. Together they outlast the
+/// first attempts of both sides to reconnect.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(150), Duration::from_millis(350));
 const RETRIES: usize = 3;
 
 impl ClusterNode {
-    /// Asks a member, and retries after errors other than a timeout. Only for questions that do no harm if they arrive twice.
+    /// Asks a member, and retries after errors other than a timeout. Only for questions that do no
+    /// harm if they arrive twice.
     pub(super) async fn ask_with_retries(
         &self,
         ask: AskRequest,

@@ -1,4 +1,5 @@
-//! Rotates a secret for the whole cluster. The members confirm each step before the next, and the keyring itself says where to go on.
+//! Rotates a secret for the whole cluster. The members confirm each step before the next, and the
+//! keyring itself says where to go on.
 
 use super::{
     ClusterNode, KeyringRefusal,
@@ -135,7 +136,8 @@ impl Rotation<'_> {
             .keys_needing(&self.old_keys(), self.node.world.wall_time())
     }
 
-    /// A live member that does not confirm is never passed over, because it would refuse what the others make with the new key.
+    /// A live member that does not confirm is never passed over, because it would refuse what the
+    /// others make with the new key.
     async fn confirm(&mut self, question: &Question) -> Result<(), KeyringRefusal> {
         self.survey = self
             .node
@@ -184,7 +186,8 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// Returns whether nothing needs a pepper any more. A member that is cut off may still create keys with it.
+    /// Returns whether nothing needs a pepper any more. A member that is cut off may still create
+    /// keys with it.
     async fn release_pepper(&mut self, id: KeyId) -> Result<bool, KeyringRefusal> {
         if !self.survey.missing.is_empty() || self.dependents().iter().any(|key| key.pepper == id) {
             return Ok(false);
@@ -243,7 +246,8 @@ impl Rotation<'_> {
     }
 }
 
-/// Returns what needs an old key and cannot be counted, so that the operator has to choose the time of its removal.
+/// Returns what needs an old key and cannot be counted, so that the operator has to choose the time
+/// of its removal.
 fn use_of_old_key(purpose: KeyPurpose, gateway: &GatewayConfig) -> Option<&'static str> {
     let mut in_brokers = gateway
         .queues

@@ -1,5 +1,5 @@
-//! The keyring in `authority` or `secrets` of `[cluster]`, from which new nodes start. Reports when it is behind, and updates it if it is a
-//! Kubernetes Secret.
+//! The keyring in `authority` or `secrets` of `[cluster]`, from which new nodes start. Reports when
+//! it is behind, and updates it if it is a Kubernetes Secret.
 
 use super::{ClusterNode, keyring_use::TICK};
 use crate::{

@@ -7,8 +7,9 @@ use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 
 /// The interval of the search for unknown cluster nodes while this node is connected to no peer.
 const SEEK_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval of the search for unknown cluster nodes while this node is connected to a peer. The search never stops, because two halves
-/// of a cluster that have forgotten each other have no other way to find each other.
+/// The interval of the search for unknown cluster nodes while this node is connected to a peer. The
+/// search never stops, because two halves of a cluster that have forgotten each other have no other
+/// way to find each other.
 const SEEK_INTERVAL_LINKED: Duration = Duration::from_secs(15);
 
 /// The most seed addresses that one search for unknown cluster nodes tries.
@@ -37,7 +38,8 @@ impl ClusterNode {
                 .filter(|seed| !known.contains(seed))
                 .take(SEEDS_MAX)
                 .collect();
-            // Without a certificate every attempt fails, and delays the first one that could succeed.
+            // Without a certificate every attempt fails, and delays the first one that could
+            // succeed.
             if self.has_joined() {
                 self.peers.dial_seeds(unknown);
             }
@@ -57,7 +59,8 @@ impl ClusterNode {
         }
     }
 
-    /// Returns addresses where nodes of the cluster may be: from operators, the configuration, DNS, and peers that were known before.
+    /// Returns addresses where nodes of the cluster may be: from operators, the configuration, DNS,
+    /// and peers that were known before.
     pub(super) async fn seed_addresses(&self) -> Vec<SocketAddr> {
         let of_operators = lock(&self.operator_seeds).clone();
         let mut found = self.resolve_seeds(&of_operators).await.addresses;

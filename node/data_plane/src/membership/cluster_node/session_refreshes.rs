@@ -1,5 +1,5 @@
-//! Lets one cluster member refresh a login session on behalf of all nodes, because an issuer that sees a refresh token twice ends the
-//! session.
+//! Lets one cluster member refresh a login session on behalf of all nodes, because an issuer that
+//! sees a refresh token twice ends the session.
 
 use super::{ClusterNode, MemberEnvironment};
 use crate::live::auth::{LoginError, RefreshRequest, RefreshingMember};
@@ -17,7 +17,8 @@ pub(super) const PAGE_PATH: &str = "/refresh-session";
 /// How long a member may take to refresh a session. It may have to ask the issuer three times.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Refreshes a session for a peer and returns the result as JSON. `None` if this node does not have the provider.
+/// Refreshes a session for a peer and returns the result as JSON. `None` if this node does not have
+/// the provider.
 pub(super) async fn page(environment: &MemberEnvironment, query: &str) -> Option<Bytes> {
     let order: RefreshRequest = serde_json::from_str(query).ok()?;
     let login = environment

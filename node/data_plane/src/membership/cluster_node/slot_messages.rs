@@ -1,4 +1,5 @@
-//! Runs the periodic rounds that synchronise cluster-wide concurrency limits, and sends and receives their messages over the peer links.
+//! Runs the periodic rounds that synchronise cluster-wide concurrency limits, and sends and
+//! receives their messages over the peer links.
 
 use super::ClusterNode;
 use actors::limiter::{SLOT_ROUND_INTERVAL, SlotSync};

@@ -1,4 +1,5 @@
-//! Tells the other members of endpoints that have gone silent or failed a probe here, and checks those that they report.
+//! Tells the other members of endpoints that have gone silent or failed a probe here, and checks
+//! those that they report.
 
 use super::{ClusterNode, MemberEnvironment};
 use crate::outbound::upstream::Suspect;

@@ -1,4 +1,5 @@
-//! Connects usage accounting to the cluster: lists the members, and sends usage queries to them, directly or through other members.
+//! Connects usage accounting to the cluster: lists the members, and sends usage queries to them,
+//! directly or through other members.
 
 use super::{ClusterNode, peer_handler::HOPS};
 use crate::usage::{AskFailure, UsageMember, UsagePeers};
@@ -54,7 +55,8 @@ impl UsagePeers for ClusterNode {
                 .await
             {
                 Ok(reply) if reply.status == 200 => Ok(reply.body),
-                // An older release takes the question for a page of its admin API, and may refuse that before it looks at the path.
+                // An older release takes the question for a page of its admin API, and may refuse
+                // that before it looks at the path.
                 Ok(reply) if matches!(reply.status, 400 | 404) => Err(AskFailure::Unknown),
                 Ok(reply) => Err(AskFailure::Unreachable(
                     String::from_utf8_lossy(&reply.body).trim_end().into(),

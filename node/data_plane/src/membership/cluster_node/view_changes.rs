@@ -1,4 +1,5 @@
-//! Applies changes of the cluster's membership: updates which peers this node connects to, and which regions count as healthy.
+//! Applies changes of the cluster's membership: updates which peers this node connects to, and
+//! which regions count as healthy.
 
 use super::{
     ClusterNode,
@@ -38,8 +39,9 @@ impl ClusterNode {
         }
     }
 
-    /// Uses what other regions report about their own endpoints: endpoints of an unhealthy region are used after those of other regions
-    /// at the same distance. What this node observes itself still counts.
+    /// Uses what other regions report about their own endpoints: endpoints of an unhealthy region
+    /// are used after those of other regions at the same distance. What this node observes itself
+    /// still counts.
     fn apply_region_health(&self, view: &ClusterView) {
         let (Some(environment), Some(supervision)) = (self.environment(), self.supervision())
         else {

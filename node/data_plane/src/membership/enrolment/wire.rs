@@ -9,7 +9,8 @@ use config::Secret;
 use std::time::Duration;
 
 impl CertificateRequest {
-    /// Converts the request to its wire message. `hops_left` is how often the request may be forwarded to a member that can sign.
+    /// Converts the request to its wire message. `hops_left` is how often the request may be
+    /// forwarded to a member that can sign.
     pub fn to_wire(&self, hops_left: u32) -> EnrolRequest {
         let mut request = EnrolRequest {
             node: self.node.to_string(),
@@ -28,7 +29,8 @@ impl CertificateRequest {
         request
     }
 
-    /// Parses a certificate request from its wire message. [`super::EnrolmentServer::enrol`] checks it.
+    /// Parses a certificate request from its wire message. [`super::EnrolmentServer::enrol`] checks
+    /// it.
     pub fn from_wire(request: &EnrolRequest) -> Result<Self, Refusal> {
         let proof = if request.token.is_empty() {
             EnrolmentProof::Renewal {
@@ -53,8 +55,8 @@ impl CertificateRequest {
 }
 
 impl EnrolmentGrant {
-    /// Converts the granted node certificate and keyring to their wire message. `peers` are addresses of members that the new node can
-    /// connect to.
+    /// Converts the granted node certificate and keyring to their wire message. `peers` are
+    /// addresses of members that the new node can connect to.
     pub fn to_wire(&self, cluster: &str, peers: Vec<String>) -> EnrolReply {
         EnrolReply {
             cluster: cluster.to_string(),
@@ -70,7 +72,8 @@ impl EnrolmentGrant {
         }
     }
 
-    /// Reads a granted node certificate and keyring from their wire message. `region` is the region of the request.
+    /// Reads a granted node certificate and keyring from their wire message. `region` is the region
+    /// of the request.
     pub fn from_wire(reply: EnrolReply, region: &str) -> Self {
         let signer = reply.signer.map(|signer| RegionAuthority {
             region: region.into(),

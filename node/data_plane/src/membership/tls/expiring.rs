@@ -1,7 +1,7 @@
 //! A connection that ends when the certificate of the other side expires or is locked out.
 //!
-//! It reads the clock at each read and write, which peers do several times a second. A peer that has renewed its certificate is linked
-//! again with the new one; the others are refused.
+//! It reads the clock at each read and write, which peers do several times a second. A peer that
+//! has renewed its certificate is linked again with the new one; the others are refused.
 
 use super::PeerAuthError;
 use ::cluster::{

@@ -12,9 +12,11 @@ use x509_parser::{
 /// How a node's name is read from its certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CertificateNames {
-    /// Certificates of the cluster: `spiffe://CLUSTER/REGION/NODE`, and the same as a DNS name, to which a region's CA is constrained.
+    /// Certificates of the cluster: `spiffe://CLUSTER/REGION/NODE`, and the same as a DNS name, to
+    /// which a region's CA is constrained.
     Cluster { cluster: Arc<str> },
-    /// For certificates that the cluster has not issued: the node's name is the last segment of a SPIFFE id, or else the first DNS name.
+    /// For certificates that the cluster has not issued: the node's name is the last segment of a
+    /// SPIFFE id, or else the first DNS name.
     External,
 }
 

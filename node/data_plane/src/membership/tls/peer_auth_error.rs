@@ -3,7 +3,8 @@
 use rustls::{AlertDescription, CertificateError};
 use std::{fmt, io, sync::Arc};
 
-/// The end of the line by which a node learns that it is locked out. Later releases have to send the same.
+/// The end of the line by which a node learns that it is locked out. Later releases have to send
+/// the same.
 pub(super) const LOCKED_OUT: &str = "is locked out";
 
 /// The error inside the `io::Error` of [`super::TlsAuthenticator`].
@@ -26,7 +27,8 @@ pub enum PeerAuthError {
     Refused {
         why: Arc<str>,
     },
-    /// The other side does not use TLS, or does not speak the protocol that shoal nodes use between them.
+    /// The other side does not use TLS, or does not speak the protocol that shoal nodes use between
+    /// them.
     NotAPeer,
     Slow,
     /// This node has no certificate yet, and accepts no connections.
@@ -93,7 +95,8 @@ fn alert_reason(alert: AlertDescription) -> String {
 
 impl From<PeerAuthError> for io::Error {
     fn from(distrust: PeerAuthError) -> Self {
-        // By this kind, a link distinguishes failed authentication from a broken connection, and which side has refused.
+        // By this kind, a link distinguishes failed authentication from a broken connection, and
+        // which side has refused.
         let kind = match distrust {
             PeerAuthError::Slow => io::ErrorKind::TimedOut,
             PeerAuthError::Refused { .. } => io::ErrorKind::InvalidInput,

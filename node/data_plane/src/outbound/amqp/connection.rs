@@ -35,7 +35,8 @@ pub(super) struct Connection {
 }
 
 pub(super) struct Transport {
-    /// Copies bytes between the socket and the AMQP library, whose tasks would otherwise keep the socket open.
+    /// Copies bytes between the socket and the AMQP library, whose tasks would otherwise keep the
+    /// socket open.
     copying: JoinSet<()>,
     handle: ConnectionHandle<()>,
     authorization: Option<Authorization>,
@@ -153,7 +154,8 @@ impl AmqpClient<'_> {
         .await
     }
 
-    /// Keeps renewing the AMQP connection's access token, if it has one, until the connection ends. Returns why it has ended.
+    /// Keeps renewing the AMQP connection's access token, if it has one, until the connection ends.
+    /// Returns why it has ended.
     pub(super) async fn maintain(&self, connection: &mut Transport) -> AmqpFailure {
         let renewing = async {
             match &mut connection.authorization {
@@ -181,7 +183,8 @@ impl Connection {
     }
 }
 
-/// Runs an AMQP operation within `STEP_TIMEOUT`. A timeout or an error becomes a failure that names the operation as `what`.
+/// Runs an AMQP operation within `STEP_TIMEOUT`. A timeout or an error becomes a failure that names
+/// the operation as `what`.
 pub(super) async fn step<T, E: LibraryError>(
     what: impl Display,
     work: impl Future<Output = Result<T, E>>,
@@ -192,7 +195,8 @@ pub(super) async fn step<T, E: LibraryError>(
         .map_err(|error| AmqpFailure::new(what, &error))
 }
 
-/// Runs an AMQP operation within `STEP_TIMEOUT`, and returns its result unexamined. Fails only on a timeout.
+/// Runs an AMQP operation within `STEP_TIMEOUT`, and returns its result unexamined. Fails only on a
+/// timeout.
 pub(super) async fn in_time<T>(
     what: &str,
     work: impl Future<Output = T>,

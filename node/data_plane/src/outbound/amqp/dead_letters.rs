@@ -1,6 +1,7 @@
 //! Lists, replays and discards the dead letters of a queue in Service Bus.
 //!
-//! Other brokers are not supported: they have no fixed dead-letter address, and may count each read of a dead letter as a failed delivery.
+//! Other brokers are not supported: they have no fixed dead-letter address, and may count each read
+//! of a dead letter as a failed delivery.
 
 use super::{
     AmqpClient,
@@ -20,16 +21,17 @@ use tokio::time::timeout;
 /// The limit on dead letters that one command of an operator examines, unless it only lists them.
 const VISITED_MAX: usize = 50_000;
 
-/// How long to wait for the next dead letter before asking the broker whether there are more. A busy Service Bus namespace delivers nothing
-/// for two seconds.
+/// How long to wait for the next dead letter before asking the broker whether there are more. A
+/// busy Service Bus namespace delivers nothing for two seconds.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// How many receive timeouts (`SILENCE`) in a row an admin command tolerates while the broker still has dead letters. The first value is
-/// for listing them, the second for other commands.
+/// How many receive timeouts (`SILENCE`) in a row an admin command tolerates while the broker still
+/// has dead letters. The first value is for listing them, the second for other commands.
 const SILENCES_MAX: (usize, usize) = (2, 20);
 
 impl AmqpClient<'_> {
-    /// Runs an operator's command to list, replay or discard dead letters. Returns the dead letters for a list command.
+    /// Runs an operator's command to list, replay or discard dead letters. Returns the dead letters
+    /// for a list command.
     // Boxed, because `node` would compile its own copy of the AMQP client for an `async fn`.
     #[inline(never)]
     pub fn command_dead_letters<'a>(
@@ -53,8 +55,9 @@ impl AmqpClient<'_> {
         })
     }
 
-    /// Receives the dead letters from Service Bus, and lists, replays or discards them as `order` says. Those that stay in the broker are
-    /// kept locked until the end, so that none is received twice.
+    /// Receives the dead letters from Service Bus, and lists, replays or discards them as `order`
+    /// says. Those that stay in the broker are kept locked until the end, so that none is received
+    /// twice.
     async fn visit_dead_letters(
         &self,
         order: DeadLetterCommand,
@@ -107,7 +110,8 @@ impl AmqpClient<'_> {
                     if id.is_none_or(|id| id == own_id) && taken.insert(own_id) =>
                 {
                     if replays {
-                        // A queue that detects duplicates would accept the same id, and drop the message.
+                        // A queue that detects duplicates would accept the same id, and drop the
+                        // message.
                         let anew = renamed(
                             message,
                             format!("{own_id}-{:08x}", world.random_u64() as u32),

@@ -1,4 +1,5 @@
-//! Converts errors of the AMQP library into messages for operators, which name the failed step and quote the broker's error text.
+//! Converts errors of the AMQP library into messages for operators, which name the failed step and
+//! quote the broker's error text.
 
 use fe2o3_amqp::{
     connection::{self, ConnectionStopReason, OpenError},
@@ -110,7 +111,8 @@ pub(super) enum FailureCause<'a> {
     Other,
 }
 
-/// An error of the AMQP library. It has a type for each operation, and each nests the broker's error in its own way.
+/// An error of the AMQP library. It has a type for each operation, and each nests the broker's
+/// error in its own way.
 pub(super) trait LibraryError: Display {
     fn failure_cause(&self) -> FailureCause<'_>;
 }

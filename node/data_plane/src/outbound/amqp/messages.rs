@@ -60,8 +60,8 @@ pub(super) fn to_amqp(message: BrokerMessage) -> Message<Data> {
     }
 }
 
-/// Converts an AMQP message to a queue's message. `None` if its body is neither bytes nor a string. `random` makes an id for a message
-/// without one.
+/// Converts an AMQP message to a queue's message. `None` if its body is neither bytes nor a string.
+/// `random` makes an id for a message without one.
 pub(super) fn from_amqp(
     message: Message<AnyBody>,
     random: impl FnOnce() -> u64,
@@ -126,7 +126,8 @@ pub(super) fn timestamp(time: SystemTime) -> Timestamp {
     Timestamp::from_milliseconds(unix_time(time).as_millis() as i64)
 }
 
-/// Converts an AMQP timestamp. Returns `None` for 0, which some clients write for a time that is not set.
+/// Converts an AMQP timestamp. Returns `None` for 0, which some clients write for a time that is
+/// not set.
 fn time_of(time: &Timestamp) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_millis(
         u64::try_from(time.milliseconds())

@@ -1,5 +1,5 @@
-//! Receives as many AMQP messages as the queue's delivery task asks for, keeps them locked while they wait, and settles them with the
-//! broker once their outcome is known.
+//! Receives as many AMQP messages as the queue's delivery task asks for, keeps them locked while
+//! they wait, and settles them with the broker once their outcome is known.
 
 use super::{
     AmqpClient, Ended,

@@ -1,4 +1,5 @@
-//! Sends a queue's messages to an AMQP broker without waiting for earlier ones to be confirmed, and tells each caller the broker's outcome.
+//! Sends a queue's messages to an AMQP broker without waiting for earlier ones to be confirmed, and
+//! tells each caller the broker's outcome.
 
 use super::{AmqpClient, Ended, failure::AmqpFailure, messages};
 use crate::queues::{Outgoing, QueueRefusal};
@@ -97,8 +98,8 @@ impl AmqpClient<'_> {
     }
 }
 
-/// Converts the broker's outcome for a sent message to a result. The error's text is a phrase whose subject is the broker, such as "refuses
-/// a message".
+/// Converts the broker's outcome for a sent message to a result. The error's text is a phrase whose
+/// subject is the broker, such as "refuses a message".
 pub(super) fn verdict(outcome: &Outcome) -> Result<(), (QueueRefusal, String)> {
     let error = match outcome {
         Outcome::Accepted(_) => return Ok(()),
@@ -121,7 +122,8 @@ pub(super) fn verdict(outcome: &Outcome) -> Result<(), (QueueRefusal, String)> {
         ErrorCondition::LinkError(LinkError::MessageSizeExceeded) => QueueRefusal::TooLarge,
         ErrorCondition::AmqpError(AmqpError::ResourceLimitExceeded) => QueueRefusal::Full,
         ErrorCondition::AmqpError(AmqpError::InternalError) => QueueRefusal::Unconfirmed,
-        // AMQP has no condition for a timeout, so brokers name their own, such as `com.microsoft:timeout`.
+        // AMQP has no condition for a timeout, so brokers name their own, such as
+        // `com.microsoft:timeout`.
         ErrorCondition::Custom(name) if name.as_str().contains("timeout") => {
             QueueRefusal::Unconfirmed
         }

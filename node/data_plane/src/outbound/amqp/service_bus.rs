@@ -1,5 +1,5 @@
-//! Azure Service Bus extensions to AMQP: authorisation tokens sent to `$cbs`, message locks that expire unless renewed, and dead-letter
-//! reasons.
+//! Azure Service Bus extensions to AMQP: authorisation tokens sent to `$cbs`, message locks that
+//! expire unless renewed, and dead-letter reasons.
 
 use super::{
     AmqpClient,
@@ -27,15 +27,18 @@ use fe2o3_amqp_management::{
 use std::time::{Duration, Instant, SystemTime};
 use tokio::time::{sleep, timeout};
 
-/// The lifetime of a Service Bus SAS token, which is derived from a shared key. A new token is sent after a third of this time.
+/// The lifetime of a Service Bus SAS token, which is derived from a shared key. A new token is sent
+/// after a third of this time.
 const KEY_TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 
-/// The shortest time between two renewals of Service Bus message locks. A lock lasts between 5 seconds and 5 minutes.
+/// The shortest time between two renewals of Service Bus message locks. A lock lasts between 5
+/// seconds and 5 minutes.
 const RENEWAL_MIN: Duration = Duration::from_millis(500);
 /// The longest time between two renewals of Service Bus message locks.
 const RENEWAL_MAX: Duration = Duration::from_secs(20);
 
-/// The status with which the Service Bus management link reports that there are no messages. `LOCK_LOST` reports a lost lock.
+/// The status with which the Service Bus management link reports that there are no messages.
+/// `LOCK_LOST` reports a lost lock.
 const NOTHING_THERE: u16 = 204;
 const LOCK_LOST: u16 = 410;
 const BUSY: u16 = 503;
@@ -45,7 +48,8 @@ pub(super) const DEAD_LETTER_DESCRIPTION: &str = "DeadLetterErrorDescription";
 
 pub(super) struct Authorization {
     client: MgmtClient,
-    /// The last access token that was sent to `$cbs`, the authorisation address of Azure Service Bus.
+    /// The last access token that was sent to `$cbs`, the authorisation address of Azure Service
+    /// Bus.
     token: Secret,
 }
 
@@ -83,7 +87,8 @@ impl AmqpClient<'_> {
             .map(|()| authorization)
     }
 
-    /// Sends each new access token to `$cbs`, the authorisation address of Azure Service Bus. Returns why one was refused.
+    /// Sends each new access token to `$cbs`, the authorisation address of Azure Service Bus.
+    /// Returns why one was refused.
     pub(super) async fn stay_authorized(&self, authorization: &mut Authorization) -> AmqpFailure {
         loop {
             authorization.token = self.next_token(Some(&authorization.token)).await;
@@ -173,8 +178,9 @@ impl AmqpClient<'_> {
         .await
     }
 
-    /// Renews the Service Bus locks of the `held` messages. Fails only when the locks are lost or about to expire. Other failures are
-    /// retried, because a busy namespace may refuse a renewal, and an idle management link may have been closed.
+    /// Renews the Service Bus locks of the `held` messages. Fails only when the locks are lost or
+    /// about to expire. Other failures are retried, because a busy namespace may refuse a renewal,
+    /// and an idle management link may have been closed.
     pub(super) async fn renew_locks(
         &self,
         locks: &mut Locks,
@@ -220,7 +226,8 @@ impl AmqpClient<'_> {
         Ok(())
     }
 
-    /// Whether `address` holds more than `count` messages, locked or not. Also `true` if the Service Bus namespace is too busy to answer.
+    /// Whether `address` holds more than `count` messages, locked or not. Also `true` if the
+    /// Service Bus namespace is too busy to answer.
     pub(super) async fn has_more_than(
         &self,
         count: usize,
@@ -251,7 +258,8 @@ impl AmqpClient<'_> {
         step("closing", client.close()).await.map(|()| has_more)
     }
 
-    /// Builds the AMQP error that makes Service Bus dead-letter a message. Other brokers get an ordinary error.
+    /// Builds the AMQP error that makes Service Bus dead-letter a message. Other brokers get an
+    /// ordinary error.
     pub(super) fn dead_letter_error(&self, why: String) -> definitions::Error {
         let info = [
             (DEAD_LETTER_REASON, "NotDelivered"),
@@ -274,7 +282,8 @@ impl AmqpClient<'_> {
     }
 }
 
-/// Attaches a management client to an AMQP node. `number` makes the names of its links differ from those of earlier ones.
+/// Attaches a management client to an AMQP node. `number` makes the names of its links differ from
+/// those of earlier ones.
 async fn attach(
     node: &str,
     session: &mut SessionHandle<()>,
@@ -313,15 +322,15 @@ impl Locks {
         }
     }
 
-    /// Returns the time between two renewals of message locks: a third of their duration, because that is computed from two clocks, the
-    /// broker's and this node's.
+    /// Returns the time between two renewals of message locks: a third of their duration, because
+    /// that is computed from two clocks, the broker's and this node's.
     fn interval(&self) -> Duration {
         (self.lasts / 3).clamp(RENEWAL_MIN, RENEWAL_MAX)
     }
 }
 
-/// Converts an AMQP delivery tag to a Service Bus lock token. The tag is a UUID in .NET's layout, with its first three numbers
-/// little-endian.
+/// Converts an AMQP delivery tag to a Service Bus lock token. The tag is a UUID in .NET's layout,
+/// with its first three numbers little-endian.
 fn lock_token(tag: &[u8]) -> Option<Uuid> {
     let mut bytes = <[u8; 16]>::try_from(tag).ok()?;
     for number in [0..4, 4..6, 6..8] {
@@ -341,7 +350,8 @@ struct RenewLocks {
     tokens: Vec<Uuid>,
 }
 
-/// A Service Bus management request that reads the first `count` messages without locking or removing them.
+/// A Service Bus management request that reads the first `count` messages without locking or
+/// removing them.
 struct Peek {
     count: i32,
 }

@@ -1,4 +1,5 @@
-//! Addresses of HTTP servers as operators write them: `host:port`, with a scheme, or as part of a URL.
+//! Addresses of HTTP servers as operators write them: `host:port`, with a scheme, or as part of a
+//! URL.
 
 use crate::{outbound::upstream::ConnectTarget, world::resolve::NameServers};
 use actors::service::endpoint_list::LocatedEndpoint;
@@ -16,7 +17,8 @@ pub struct HostAddress {
 impl FromStr for HostAddress {
     type Err = String;
 
-    /// Parses `host:port`, or `:port` for this machine, each with an optional scheme. With a scheme, the port may be omitted.
+    /// Parses `host:port`, or `:port` for this machine, each with an optional scheme. With a
+    /// scheme, the port may be omitted.
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || format!("`{text}` is not an address; write it as host:port");
         let (scheme, rest) = text

@@ -1,6 +1,7 @@
 //! One HTTP/1.1 connection that a single task keeps open for consecutive requests.
 //!
-//! Unlike the pool in `live/auth/external/connections.rs`, it is not shared and never repeats a request, so it can carry writes.
+//! Unlike the pool in `live/auth/external/connections.rs`, it is not shared and never repeats a
+//! request, so it can carry writes.
 
 use super::{BodyLimit, HttpClientError, HttpResponse, HttpTarget, read_response};
 use bytes::Bytes;
@@ -45,7 +46,8 @@ impl KeptConnection {
         !self.sender.is_closed()
     }
 
-    /// Sends a request on the kept connection and reads the response. It has no deadline of its own.
+    /// Sends a request on the kept connection and reads the response. It has no deadline of its
+    /// own.
     pub(crate) async fn send(
         &mut self,
         mut request: Request<Full<Bytes>>,

@@ -1,7 +1,8 @@
 //! Parses `NO_PROXY`, the list of hosts for which the HTTP proxy is bypassed.
 //!
-//! No standard defines the list. It is read as curl and Go read it; where they differ, more hosts are exempt: entries may be separated by
-//! commas or blanks, and `.example.com` also means `example.com` itself.
+//! No standard defines the list. It is read as curl and Go read it; where they differ, more hosts
+//! are exempt: entries may be separated by commas or blanks, and `.example.com` also means
+//! `example.com` itself.
 
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -15,7 +16,8 @@ enum Exemption {
     All,
     /// An address or a network. It does not match names, which are not resolved for this.
     Network(IpNet, Option<u16>),
-    /// A `NO_PROXY` entry for a DNS name and all its subdomains, with an optional port. It does not match IP addresses.
+    /// A `NO_PROXY` entry for a DNS name and all its subdomains, with an optional port. It does not
+    /// match IP addresses.
     Name(String, Option<u16>),
 }
 
@@ -48,7 +50,8 @@ impl NoProxy {
 }
 
 impl Exemption {
-    /// Parses one entry of `NO_PROXY`. Returns `None` for an entry without a host, which curl and Go ignore, too.
+    /// Parses one entry of `NO_PROXY`. Returns `None` for an entry without a host, which curl and
+    /// Go ignore, too.
     fn parse(entry: &str) -> Option<Self> {
         if entry == "*" {
             return Some(Self::All);

@@ -1,7 +1,9 @@
-//! Connects through a forward HTTP proxy, as configured by the environment variables `HTTPS_PROXY` and `NO_PROXY`.
+//! Connects through a forward HTTP proxy, as configured by the environment variables `HTTPS_PROXY`
+//! and `NO_PROXY`.
 //!
-//! As in other programs, `HTTPS_PROXY` applies only to `https://` URLs. The proxy opens a `CONNECT` tunnel, and TLS runs end to end through
-//! the tunnel, so that the proxy sees only the server's name.
+//! As in other programs, `HTTPS_PROXY` applies only to `https://` URLs. The proxy opens a `CONNECT`
+//! tunnel, and TLS runs end to end through the tunnel, so that the proxy sees only the server's
+//! name.
 
 use super::{HostAddress, no_proxy::NoProxy};
 use crate::outbound::upstream::{ConnectError, ConnectTarget, ConnectionPurpose};
@@ -17,7 +19,8 @@ const HEAD_MAX: usize = 8 * 1024;
 /// Which of shoal's own requests go through a proxy. The default is none.
 #[derive(Clone, Debug, Default)]
 pub struct ProxySettings {
-    /// The proxy of `HTTPS_PROXY`, if it is set. An address that cannot be used is an error only for requests that need the proxy.
+    /// The proxy of `HTTPS_PROXY`, if it is set. An address that cannot be used is an error only
+    /// for requests that need the proxy.
     proxy: Option<Result<Arc<ProxyServer>, Arc<str>>>,
     exempt: NoProxy,
 }
@@ -46,7 +49,8 @@ impl ProxySettings {
         }
     }
 
-    /// Returns the proxy for a server that is reached over TLS. A server on this machine never has one.
+    /// Returns the proxy for a server that is reached over TLS. A server on this machine never has
+    /// one.
     pub(crate) fn for_server(
         &self,
         server: &HostAddress,
@@ -106,8 +110,8 @@ impl ProxyServer {
         })
     }
 
-    /// Opens a `CONNECT` tunnel to a server. `within` is the timeout for connecting to the proxy; the calling function has to limit the
-    /// remaining steps.
+    /// Opens a `CONNECT` tunnel to a server. `within` is the timeout for connecting to the proxy;
+    /// the calling function has to limit the remaining steps.
     pub(super) async fn tunnel(
         &self,
         world: &dyn World,
@@ -265,7 +269,8 @@ mod tests {
         }
     }
 
-    /// Asks a proxy on loopback, which answers with `response`, for a tunnel to `login.test`. Returns the request that it got.
+    /// Asks a proxy on loopback, which answers with `response`, for a tunnel to `login.test`.
+    /// Returns the request that it got.
     async fn connect(response: &str) -> (Result<BoxStream, ConnectError>, String) {
         let world = RealWorld::new();
         let mut listener = world

@@ -1,5 +1,5 @@
-//! Parses the response to Key Vault's "Get Secret" operation. A PKCS #12 certificate is converted to PEM, the format that shoal's settings
-//! expect.
+//! Parses the response to Key Vault's "Get Secret" operation. A PKCS #12 certificate is converted
+//! to PEM, the format that shoal's settings expect.
 
 use crate::{outbound::http_client::HttpResponse, protocol::field_values::retry_after};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -8,7 +8,8 @@ use p12_keystore::Pkcs12Archive;
 use serde_json::Value;
 use std::{fmt, io, time::Duration};
 
-/// The content type that Key Vault uses for a certificate unless its policy asks for PEM. The archive has no password.
+/// The content type that Key Vault uses for a certificate unless its policy asks for PEM. The
+/// archive has no password.
 const PKCS12: &str = "application/x-pkcs12";
 
 /// How much of a vault's own description of an error is shown, in characters.
@@ -49,7 +50,8 @@ pub(super) struct Failure {
 pub(super) enum FailureExtent {
     /// The vault has answered, and the failure concerns only this secret.
     Secret,
-    /// The failure affects all secrets of the Key Vault. Holds the time to wait before a retry, if the vault has given one.
+    /// The failure affects all secrets of the Key Vault. Holds the time to wait before a retry, if
+    /// the vault has given one.
     Vault(Option<Duration>),
     /// No request was sent, because requests to this Key Vault are paused after a recent failure.
     NotAsked,
@@ -112,8 +114,8 @@ pub(super) fn read(response: &HttpResponse) -> Result<Secret, Failure> {
     Ok(Secret::new(value))
 }
 
-/// Returns the first line of a vault's error, shortened. The further lines name the caller and the vault, and differ from one answer to the
-/// next.
+/// Returns the first line of a vault's error, shortened. The further lines name the caller and the
+/// vault, and differ from one answer to the next.
 fn first_line(text: &str) -> String {
     text.chars()
         .take_while(|c| !c.is_control())

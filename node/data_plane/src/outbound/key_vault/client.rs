@@ -1,4 +1,5 @@
-//! Fetches one secret from Azure Key Vault, authenticating with an access token for the node's identity.
+//! Fetches one secret from Azure Key Vault, authenticating with an access token for the node's
+//! identity.
 
 use super::answer::{self, Failure};
 use crate::{
@@ -19,10 +20,12 @@ use std::{path::Path, sync::Arc, time::Duration};
 /// The oldest version of the Key Vault API that all of Azure's clouds go on serving.
 const API_VERSION: &str = "7.4";
 
-/// The timeout of a request to Key Vault. A starting node waits this long only once for a vault that does not answer.
+/// The timeout of a request to Key Vault. A starting node waits this long only once for a vault
+/// that does not answer.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The limit on a vault's response, in bytes. A secret has at most 25 KB, and a certificate with a long chain somewhat more.
+/// The limit on a vault's response, in bytes. A secret has at most 25 KB, and a certificate with a
+/// long chain somewhat more.
 const RESPONSE_MAX: usize = 1 << 20;
 
 pub(super) struct VaultClient {

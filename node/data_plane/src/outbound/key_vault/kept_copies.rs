@@ -1,4 +1,5 @@
-//! Copies of Key Vault secrets in `state_dir`, which let a node start while the vault is down. Only the node's user can read the file.
+//! Copies of Key Vault secrets in `state_dir`, which let a node start while the vault is down. Only
+//! the node's user can read the file.
 
 use cluster::Disk;
 use config::{Secret, VaultSecret, unix_seconds};

@@ -1,8 +1,9 @@
 //! Caches the Key Vault secrets that a node uses, and schedules their fetches.
 //!
-//! A cached value stays in use if later fetches fail, so that a vault failure never stops a node. After a vault has failed, requests to it
-//! are paused for a while, so that a node that starts with many secrets waits for the vault only once. Only values that a live
-//! configuration has used are saved to disk.
+//! A cached value stays in use if later fetches fail, so that a vault failure never stops a node.
+//! After a vault has failed, requests to it are paused for a while, so that a node that starts with
+//! many secrets waits for the vault only once. Only values that a live configuration has used are
+//! saved to disk.
 
 use super::{
     answer::{Failure, FailureExtent, VaultError},
@@ -18,8 +19,8 @@ use std::{
 /// The limit on Key Vault secrets that a node uses.
 const SECRETS_MAX: usize = 1_000;
 
-/// A Key Vault secret that has not been read or checked for changes for this long is forgotten. Those of the live configuration are checked
-/// every second.
+/// A Key Vault secret that has not been read or checked for changes for this long is forgotten.
+/// Those of the live configuration are checked every second.
 const UNUSED_MAX: Duration = Duration::from_secs(300);
 
 /// The initial backoff after a failed fetch of a Key Vault secret.
@@ -29,12 +30,15 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The longest `Retry-After` that is followed.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// How many times a read of a Key Vault secret that has no value yet waits out the backoff and retries, if the vault fails.
+/// How many times a read of a Key Vault secret that has no value yet waits out the backoff and
+/// retries, if the vault fails.
 const WAITED_ATTEMPTS: u32 = 2;
-/// A read of a Key Vault secret that has no value yet waits for a retry only if the backoff is no longer than this.
+/// A read of a Key Vault secret that has no value yet waits for a retry only if the backoff is no
+/// longer than this.
 const WAITED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How often unchanged copies of secrets are written to disk again, so that their age is about right after a restart.
+/// How often unchanged copies of secrets are written to disk again, so that their age is about
+/// right after a restart.
 const KEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 const REFUSED: &str =
@@ -43,7 +47,8 @@ const REFUSED: &str =
 #[derive(Default)]
 pub(super) struct Secrets {
     entries: BTreeMap<VaultSecret, Entry>,
-    /// The backoff of each Key Vault that has failed, by its host name. No request is sent to the vault until that ends.
+    /// The backoff of each Key Vault that has failed, by its host name. No request is sent to the
+    /// vault until that ends.
     pauses: BTreeMap<String, Pause>,
     /// When the copies of Key Vault secrets next have to be written to disk.
     keep_at: Option<Instant>,
@@ -54,13 +59,16 @@ pub(super) struct Secrets {
 struct Entry {
     /// The secret's current value, which reads return.
     copy: Option<SecretCopy>,
-    /// The value that was last returned to code reading this secret. It may be older than the current one in `copy`.
+    /// The value that was last returned to code reading this secret. It may be older than the
+    /// current one in `copy`.
     read: Option<Secret>,
     /// The secret's value that the latest live configuration has used.
     served: Option<SecretCopy>,
-    /// A value of this secret with which the node could not start. It is ignored when the vault returns it again.
+    /// A value of this secret with which the node could not start. It is ignored when the vault
+    /// returns it again.
     refused: Option<Secret>,
-    /// When the secret is next fetched from Key Vault. `None` if it was loaded from the disk and this process has not fetched it yet.
+    /// When the secret is next fetched from Key Vault. `None` if it was loaded from the disk and
+    /// this process has not fetched it yet.
     due: Option<Instant>,
     /// Why the last fetch of the secret has failed, and how many have in a row.
     failure: Option<(VaultError, u32)>,
@@ -83,7 +91,8 @@ impl Entry {
         }
     }
 
-    /// Whether the secret's current value differs from the one that the latest live configuration has used.
+    /// Whether the secret's current value differs from the one that the latest live configuration
+    /// has used.
     fn is_ahead(&self) -> bool {
         self.served
             .as_ref()
@@ -115,7 +124,8 @@ impl Secrets {
         }
     }
 
-    /// Whether a read of this secret has to fetch it from Key Vault first, instead of being answered from memory.
+    /// Whether a read of this secret has to fetch it from Key Vault first, instead of being
+    /// answered from memory.
     pub(super) fn has_to_ask(&self, secret: &VaultSecret, now: Instant) -> bool {
         match self.entries.get(secret) {
             None => self.entries.len() < SECRETS_MAX,
@@ -145,7 +155,8 @@ impl Secrets {
         })
     }
 
-    /// How long a read of a secret without a value should wait before it retries the vault. `None` if it should not retry.
+    /// How long a read of a secret without a value should wait before it retries the vault. `None`
+    /// if it should not retry.
     pub(super) fn wait_for_retry(&self, secret: &VaultSecret, now: Instant) -> Option<Duration> {
         let pause = self
             .pauses
@@ -159,8 +170,8 @@ impl Secrets {
             .filter(|wait| has_none && *wait <= WAITED_PAUSE_MAX)
     }
 
-    /// Records that a configuration has gone live with the values it read for these secrets, and schedules those values to be saved to
-    /// disk.
+    /// Records that a configuration has gone live with the values it read for these secrets, and
+    /// schedules those values to be saved to disk.
     pub(super) fn mark_served(&mut self, secrets: impl Iterator<Item = VaultSecret>, now: Instant) {
         for secret in secrets {
             let Some(entry) = self
@@ -180,8 +191,8 @@ impl Secrets {
         }
     }
 
-    /// Reverts Key Vault secrets to the values that the last live configuration used, until the vault has new ones. Returns whether any has
-    /// changed.
+    /// Reverts Key Vault secrets to the values that the last live configuration used, until the
+    /// vault has new ones. Returns whether any has changed.
     pub(super) fn return_to_served(&mut self) -> bool {
         let ahead: Vec<_> = self
             .entries
@@ -197,7 +208,8 @@ impl Secrets {
         has_any
     }
 
-    /// Returns a number that changes whenever the secret's value does, and marks the secret as used.
+    /// Returns a number that changes whenever the secret's value does, and marks the secret as
+    /// used.
     pub(super) fn changes(&mut self, secret: &VaultSecret, now: Instant) -> u64 {
         self.entries.get_mut(secret).map_or(0, |entry| {
             entry.used = now;
@@ -239,7 +251,8 @@ impl Secrets {
             .collect()
     }
 
-    /// Returns the failure to use in place of an answer while requests to the secret's vault are paused.
+    /// Returns the failure to use in place of an answer while requests to the secret's vault are
+    /// paused.
     pub(super) fn pause_of(&self, secret: &VaultSecret, now: Instant) -> Option<Failure> {
         let pause = self
             .pauses
@@ -251,8 +264,9 @@ impl Secrets {
         })
     }
 
-    /// Records the result of fetching a Key Vault secret, and returns a line to log if there is news. The failure of a secret that has no
-    /// value is not logged here, because `value` returns it as an error.
+    /// Records the result of fetching a Key Vault secret, and returns a line to log if there is
+    /// news. The failure of a secret that has no value is not logged here, because `value` returns
+    /// it as an error.
     pub(super) fn record(
         &mut self,
         secret: &VaultSecret,
@@ -334,8 +348,8 @@ impl Secrets {
         }
     }
 
-    /// Returns the Key Vault secrets to save to disk, if a write is due. Another write is due soon unless [`Self::mark_kept`] confirms this
-    /// one.
+    /// Returns the Key Vault secrets to save to disk, if a write is due. Another write is due soon
+    /// unless [`Self::mark_kept`] confirms this one.
     pub(super) fn copies_to_keep(
         &mut self,
         now: Instant,

@@ -1,29 +1,36 @@
-//! Builds the list and watch requests for a collection of Kubernetes objects, and decides when a watch may be resumed.
+//! Builds the list and watch requests for a collection of Kubernetes objects, and decides when a
+//! watch may be resumed.
 //!
-//! A watch can start at the resource version of a new list, or resume at the last version that the previous watch reported. Resuming avoids
-//! a list request, but an API server that was restored from a backup accepts a version that it has not reached yet, and sends no events
-//! until it reaches that version. A restore ends open watches, possibly without an error. So a watch is resumed only if it has run for its
-//! full duration; otherwise the collection is listed again. The small collections of a single Service are listed before every watch.
+//! A watch can start at the resource version of a new list, or resume at the last version that the
+//! previous watch reported. Resuming avoids a list request, but an API server that was restored
+//! from a backup accepts a version that it has not reached yet, and sends no events until it
+//! reaches that version. A restore ends open watches, possibly without an error. So a watch is
+//! resumed only if it has run for its full duration; otherwise the collection is listed again. The
+//! small collections of a single Service are listed before every watch.
 //!
-//! Each module that uses these requests has its own retry loop, because the consequence of a failure differs: the node is not ready, the
-//! list of pods may be stale, or a Service has to be polled.
+//! Each module that uses these requests has its own retry loop, because the consequence of a
+//! failure differs: the node is not ready, the list of pods may be stale, or a Service has to be
+//! polled.
 
 use super::ApiError;
 use config::percent;
 use serde_json::Value;
 use std::time::Duration;
 
-/// A watch without any event for this long is opened again: its connection may be dead. The API server sends a bookmark every minute.
+/// A watch without any event for this long is opened again: its connection may be dead. The API
+/// server sends a bookmark every minute.
 pub const SILENCE_MAX: Duration = Duration::from_secs(90);
 
-/// A Kubernetes watch that has lasted this long counts as stable, and resets the backoff between attempts.
+/// A Kubernetes watch that has lasted this long counts as stable, and resets the backoff between
+/// attempts.
 pub const STABLE: Duration = Duration::from_secs(5);
 
-/// How much earlier than requested a watch may end because the clock of the API server runs faster than ours.
+/// How much earlier than requested a watch may end because the clock of the API server runs faster
+/// than ours.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
-/// Whether a Kubernetes watch that has ended without an error may be resumed without listing the objects again. That is so if it has
-/// `lasted` as long as `requested`, within `CLOCK_TOLERANCE`.
+/// Whether a Kubernetes watch that has ended without an error may be resumed without listing the
+/// objects again. That is so if it has `lasted` as long as `requested`, within `CLOCK_TOLERANCE`.
 pub fn may_resume(lasted: Duration, requested: Duration) -> bool {
     lasted + CLOCK_TOLERANCE >= requested
 }
@@ -38,8 +45,8 @@ pub struct Collection {
 }
 
 impl Collection {
-    /// Returns the path and query for one page of a Kubernetes list request. `next` is the previous page's `continue` token, and `None` for
-    /// the first page.
+    /// Returns the path and query for one page of a Kubernetes list request. `next` is the previous
+    /// page's `continue` token, and `None` for the first page.
     pub fn page_target(&self, limit: usize, next: Option<&str>) -> String {
         match next {
             Some(token) => self.target(&format!(
@@ -50,7 +57,8 @@ impl Collection {
         }
     }
 
-    /// Returns the path and query of a watch for the changes since `version`, which the API server ends after `duration`.
+    /// Returns the path and query of a watch for the changes since `version`, which the API server
+    /// ends after `duration`.
     pub(super) fn watch_target(&self, version: &str, duration: Duration) -> String {
         let seconds = duration.as_secs();
         self.target(&format!(
@@ -77,7 +85,8 @@ pub struct ListPage {
 }
 
 impl ListPage {
-    /// Reads the response to a list request. A response that is not a list is an error, so that it never counts as an empty list.
+    /// Reads the response to a list request. A response that is not a list is an error, so that it
+    /// never counts as an empty list.
     pub fn read(mut page: Value) -> Result<Self, ApiError> {
         let invalid = || ApiError::Invalid("a list lacks its version or its items".into());
         let items = match page.get_mut("items").map(Value::take) {

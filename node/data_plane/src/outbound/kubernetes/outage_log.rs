@@ -1,6 +1,8 @@
-//! Logs outages of the Kubernetes API server: one line when an outage begins and one when it ends, however many Services are watched.
+//! Logs outages of the Kubernetes API server: one line when an outage begins and one when it ends,
+//! however many Services are watched.
 //!
-//! This module merges the failures of many watches, whereas `outbound/upstream/outage.rs` rate-limits the log lines about one endpoint.
+//! This module merges the failures of many watches, whereas `outbound/upstream/outage.rs`
+//! rate-limits the log lines about one endpoint.
 
 use crate::telemetry::log;
 use cluster::lock;
@@ -18,7 +20,8 @@ use std::{
 pub(super) enum OutageScope {
     /// The failure probably affects all requests to the Kubernetes API server.
     Server,
-    /// The failure affects only this Kubernetes Service: it does not exist, or the node may not read it.
+    /// The failure affects only this Kubernetes Service: it does not exist, or the node may not
+    /// read it.
     Service,
 }
 
@@ -65,7 +68,8 @@ impl OutageLog {
         }
     }
 
-    /// Logs that the node may read a Service but not watch it. This is logged once, because one role usually covers all Services.
+    /// Logs that the node may read a Service but not watch it. This is logged once, because one
+    /// role usually covers all Services.
     pub(super) fn advise_watch(&self, service: &KubernetesService) {
         if !self.has_advised.swap(true, Relaxed) {
             log::write_line(format_args!(
@@ -86,14 +90,16 @@ impl OutageLog {
     }
 }
 
-/// Records that the pods of a Kubernetes Service cannot be watched. Returns the line to log, unless the outage has been logged already.
+/// Records that the pods of a Kubernetes Service cannot be watched. Returns the line to log, unless
+/// the outage has been logged already.
 fn begin(
     troubled: &mut BTreeMap<KubernetesService, OutageScope>,
     service: &KubernetesService,
     scope: OutageScope,
     why: &str,
 ) -> Option<String> {
-    // Trouble may go on for another reason: an API server that has just started refuses everything until it has read its roles.
+    // Trouble may go on for another reason: an API server that has just started refuses everything
+    // until it has read its roles.
     if troubled.contains_key(service) {
         return None;
     }
@@ -113,7 +119,8 @@ fn begin(
     })
 }
 
-/// Records that the pods of a Kubernetes Service are watched again. Returns the line to log if that ends an outage.
+/// Records that the pods of a Kubernetes Service are watched again. Returns the line to log if that
+/// ends an outage.
 fn end(
     troubled: &mut BTreeMap<KubernetesService, OutageScope>,
     service: &KubernetesService,

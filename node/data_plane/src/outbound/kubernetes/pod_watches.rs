@@ -1,4 +1,5 @@
-//! Watches the pods of Kubernetes Services. Each Service has one watch, however many `[service.NAME]` sections use its pods as endpoints.
+//! Watches the pods of Kubernetes Services. Each Service has one watch, however many
+//! `[service.NAME]` sections use its pods as endpoints.
 
 use super::{
     ApiServer, outage_log::OutageLog, service_changes::ServiceReads, service_watch::ServiceWatch,
@@ -15,7 +16,8 @@ use std::{
 };
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
-/// How long a start or a reload waits for the pods of new Services. Without them, their requests would be refused in the meantime.
+/// How long a start or a reload waits for the pods of new Services. Without them, their requests
+/// would be refused in the meantime.
 const FIRST_PODS: Duration = Duration::from_secs(5);
 
 pub struct PodWatches {
@@ -57,8 +59,9 @@ impl PodWatches {
         }
     }
 
-    /// Watches the Kubernetes Services that this configuration names, and waits a while until the pods of new ones are known. Existing
-    /// watches continue, because their configuration is still live.
+    /// Watches the Kubernetes Services that this configuration names, and waits a while until the
+    /// pods of new ones are known. Existing watches continue, because their configuration is still
+    /// live.
     pub async fn begin(&self, gateway: &GatewayConfig) {
         let Some(api) = &gateway.kubernetes else {
             return;
@@ -122,7 +125,8 @@ impl PodWatches {
         self.lock().get(&key)?.pods.borrow().clone()
     }
 
-    /// Waits until the Service's pods differ from `known`. Returns `None` if the Service is not followed, or not any more.
+    /// Waits until the Service's pods differ from `known`. Returns `None` if the Service is not
+    /// followed, or not any more.
     pub(crate) fn next(
         &self,
         gateway: &GatewayConfig,

@@ -1,8 +1,9 @@
-//! Detects changes to a Kubernetes Service object. Watching its EndpointSlices is not enough, because they do not change when a Service
-//! port gets a new number.
+//! Detects changes to a Kubernetes Service object. Watching its EndpointSlices is not enough,
+//! because they do not change when a Service port gets a new number.
 //!
-//! This module only signals that the Service has to be fetched again. The fetch happens in a single place, so that an older state never
-//! overwrites a newer one. While the Service cannot be watched, it is fetched every [`POLL`] for as long as it lacks a configured port.
+//! This module only signals that the Service has to be fetched again. The fetch happens in a single
+//! place, so that an older state never overwrites a newer one. While the Service cannot be watched,
+//! it is fetched every [`POLL`] for as long as it lacks a configured port.
 
 use super::{
     ApiError, Collection, KubernetesApi, ListPage, SILENCE_MAX, STABLE, WatchEvent,
@@ -18,7 +19,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The page size of the list request for one Kubernetes Service. Its selector matches at most one object.
+/// The page size of the list request for one Kubernetes Service. Its selector matches at most one
+/// object.
 const PAGE: usize = 1;
 
 const POLL: Duration = Duration::from_secs(2);
@@ -26,11 +28,12 @@ const POLL: Duration = Duration::from_secs(2);
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(500);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The longest backoff while the node lacks the permission to watch a Service. Each attempt is a line in the audit log of Kubernetes.
+/// The longest backoff while the node lacks the permission to watch a Service. Each attempt is a
+/// line in the audit log of Kubernetes.
 const FORBIDDEN_WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// After this many refusals in a row, the node assumes that it lacks the permission to watch the Service. An API server that has just
-/// started refuses everything for a moment.
+/// After this many refusals in a row, the node assumes that it lacks the permission to watch the
+/// Service. An API server that has just started refuses everything for a moment.
 const REFUSALS_MAX: u32 = 3;
 
 /// Signals when a Kubernetes Service has to be fetched again from the API server.
@@ -106,8 +109,8 @@ impl ServiceChanges {
         }
     }
 
-    /// Watches the Service for changes. The resource version comes from a list: that of the Service itself may be too old, and API servers
-    /// with an older etcd refuse a watch without one.
+    /// Watches the Service for changes. The resource version comes from a list: that of the Service
+    /// itself may be too old, and API servers with an older etcd refuse a watch without one.
     async fn watch(&self) -> Result<(), ApiError> {
         let KubernetesService { namespace, name } = &self.service;
         let service = Collection {

@@ -1,4 +1,5 @@
-//! Tracks the pods of one Kubernetes Service: lists its EndpointSlices, and then watches them for changes.
+//! Tracks the pods of one Kubernetes Service: lists its EndpointSlices, and then watches them for
+//! changes.
 
 use super::{
     ApiError, ApiServer, Collection, KubernetesApi, ListPage, SILENCE_MAX, STABLE, WatchEvent,
@@ -20,7 +21,8 @@ const PAGE: usize = 20;
 /// After this time the API server ends a watch. Then everything is read again.
 pub(super) const WATCH_DURATION: Duration = Duration::from_secs(300);
 
-/// The duration of a watch for a Kubernetes Service that does not exist, whose creation may change no EndpointSlice.
+/// The duration of a watch for a Kubernetes Service that does not exist, whose creation may change
+/// no EndpointSlice.
 const MISSING_WATCH_DURATION: Duration = Duration::from_secs(15);
 
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(200);
@@ -101,7 +103,8 @@ impl ServiceWatch {
         }
     }
 
-    /// Fetches the Kubernetes Service and its EndpointSlices, and returns the resource version of the list of slices.
+    /// Fetches the Kubernetes Service and its EndpointSlices, and returns the resource version of
+    /// the list of slices.
     async fn list(&mut self) -> Result<String, ApiError> {
         let service = self.read_service().await?;
         let mut slices = Vec::new();
@@ -125,7 +128,8 @@ impl ServiceWatch {
         Ok(version)
     }
 
-    /// Applies the changes since `version` until the watch ends. Fails if it cannot be opened, or reports an error.
+    /// Applies the changes since `version` until the watch ends. Fails if it cannot be opened, or
+    /// reports an error.
     async fn follow(&mut self, version: &str) -> Result<(), ApiError> {
         let exists = self
             .pods
@@ -141,7 +145,8 @@ impl ServiceWatch {
             Err(error) if error.is_too_old() => return Ok(()),
             opened => opened?,
         };
-        // Not after the list: an account that may list but not watch would be reported again with each attempt.
+        // Not after the list: an account that may list but not watch would be reported again with
+        // each attempt.
         self.change(ServicePods::end_trouble);
         self.report_existence();
         let mut heard = self.world.now();

@@ -9,8 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a connection to the Kubernetes API server is reused before the service account's token is read again. This is also less than
-/// proxies let a connection be idle.
+/// How long a connection to the Kubernetes API server is reused before the service account's token
+/// is read again. This is also less than proxies let a connection be idle.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
@@ -29,7 +29,8 @@ impl ApiSession {
         self.list(path, false).await
     }
 
-    /// Sends a GET request for a list. With `only_metadata`, the Kubernetes objects come without their content.
+    /// Sends a GET request for a list. With `only_metadata`, the Kubernetes objects come without
+    /// their content.
     pub async fn list(&mut self, path: &str, only_metadata: bool) -> Result<Value, ApiError> {
         self.exchange(Method::GET, path, None, only_metadata).await
     }

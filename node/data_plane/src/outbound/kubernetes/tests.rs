@@ -3,7 +3,8 @@ use crate::world::RealWorld;
 use std::{future::poll_fn, sync::Mutex};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// An API server on loopback that answers each connection with the next response, and returns the requests.
+/// An API server on loopback that answers each connection with the next response, and returns the
+/// requests.
 async fn server(responses: Vec<&'static str>) -> (String, Arc<Mutex<Vec<String>>>) {
     let mut listener = RealWorld::new()
         .listen(([127, 0, 0, 1], 0).into())

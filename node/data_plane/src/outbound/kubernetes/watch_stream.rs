@@ -52,8 +52,9 @@ impl WatchStream {
         ))
     }
 
-    /// The next event, or `None` at the end of the watch, which the server ends after a while. `within` bounds the wait for it.
-    /// Status 410 says that the version from which the watch began is too old: the collection has to be listed again.
+    /// The next event, or `None` at the end of the watch, which the server ends after a while.
+    /// `within` bounds the wait for it. Status 410 says that the version from which the watch began
+    /// is too old: the collection has to be listed again.
     pub async fn next(&mut self, within: Duration) -> Result<Option<WatchEvent>, ApiError> {
         loop {
             if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {

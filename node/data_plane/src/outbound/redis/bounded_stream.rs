@@ -1,5 +1,5 @@
-//! Wraps a Redis connection, and fails it if the server sends more data than the commands sent so far can account for. The Redis client
-//! library would otherwise buffer all of that data in memory.
+//! Wraps a Redis connection, and fails it if the server sends more data than the commands sent so
+//! far can account for. The Redis client library would otherwise buffer all of that data in memory.
 
 use super::RedisPurpose;
 use cluster::BoxStream;
@@ -14,13 +14,15 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How many bytes Redis may send on a new connection before shoal has written a command. More make the connection fail.
+/// How many bytes Redis may send on a new connection before shoal has written a command. More make
+/// the connection fail.
 const SPARE: usize = 4 << 10;
 
 /// The limit on the reply bytes that Redis may have outstanding on the connection for rate limits.
 const ALLOWANCE_MAX: usize = 4 << 20;
 
-/// How many bytes Redis may send after any command on a connection for queues or cached responses: twice the largest `body_max`.
+/// How many bytes Redis may send after any command on a connection for queues or cached responses:
+/// twice the largest `body_max`.
 const RESPONSES_ALLOWANCE: usize = 128 << 20;
 
 pub(super) struct BoundedStream {
@@ -29,8 +31,8 @@ pub(super) struct BoundedStream {
     pub(super) allowance: ReplyAllowance,
 }
 
-/// How many more bytes Redis may send. On the connection for rate limits, each byte that is written allows one more, because a reply is
-/// shorter than its command.
+/// How many more bytes Redis may send. On the connection for rate limits, each byte that is written
+/// allows one more, because a reply is shorter than its command.
 #[derive(Clone)]
 pub(super) struct ReplyAllowance(Arc<AtomicUsize>);
 

@@ -1,4 +1,5 @@
-//! Remembers the nodes of a Redis Cluster, and asks them for the owner of shoal's keys while the known one does not reply.
+//! Remembers the nodes of a Redis Cluster, and asks them for the owner of shoal's keys while the
+//! known one does not reply.
 
 use super::{
     PROBE_TIMEOUT, RedisDialer, RedisPurpose,
@@ -45,7 +46,8 @@ impl<'a> ClusterNodes<'a> {
         }
     }
 
-    /// Learns the nodes from the server in use. Returns `false` if it is in no cluster, or does not tell.
+    /// Learns the nodes from the server in use. Returns `false` if it is in no cluster, or does not
+    /// tell.
     pub(super) async fn learn(&self, link: &RedisLink, server: &RedisServer) -> bool {
         let Ok(answer) = timeout(PROBE_TIMEOUT, self.ask(link, server)).await else {
             return true;
@@ -57,7 +59,8 @@ impl<'a> ClusterNodes<'a> {
         is_cluster
     }
 
-    /// Waits until a node names another owner than this server. If it `is_in_use`, it is the known owner, perhaps by another name.
+    /// Waits until a node names another owner than this server. If it `is_in_use`, it is the known
+    /// owner, perhaps by another name.
     pub(super) async fn other_owner(&self, silent: &RedisTarget, is_in_use: bool) -> RedisServer {
         loop {
             sleep(ASK_PAUSE).await;
@@ -127,7 +130,8 @@ impl<'a> ClusterNodes<'a> {
 }
 
 impl SlotMap {
-    /// Reads the reply to `CLUSTER SLOTS`: for each range its first and last slot, its primary, and its replicas.
+    /// Reads the reply to `CLUSTER SLOTS`: for each range its first and last slot, its primary, and
+    /// its replicas.
     fn read(ranges: &[Vec<Value>], slot: i64, by: &RedisServer) -> Self {
         let node = |value: &Value| {
             let [host, Value::Int(port), id, ..] = value.as_sequence()? else {

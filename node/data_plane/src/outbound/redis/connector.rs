@@ -1,7 +1,8 @@
-//! Keeps a [`RedisStore`] connected to the server that has shoal's keys: one in `address`, the primary that Sentinels name, or the node of
-//! a Redis Cluster that has their slot.
+//! Keeps a [`RedisStore`] connected to the server that has shoal's keys: one in `address`, the
+//! primary that Sentinels name, or the node of a Redis Cluster that has their slot.
 //!
-//! The clients for Sentinel and Redis Cluster in the `redis` crate open their own sockets, so only its connection and its replies are used.
+//! The clients for Sentinel and Redis Cluster in the `redis` crate open their own sockets, so only
+//! its connection and its replies are used.
 
 use super::{
     ENDED, PROBE_INTERVAL, PROBE_TIMEOUT, RedisConnection, RedisDialer, RedisPurpose, RedisStore,
@@ -26,8 +27,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The Lua script that probes the Redis connection for queues. It fails on a replica, but succeeds on a server that is out of memory,
-/// because messages still have to be consumed from that. Its reply has the same form as that of [`TAKE`].
+/// The Lua script that probes the Redis connection for queues. It fails on a replica, but succeeds
+/// on a server that is out of memory, because messages still have to be consumed from that. Its
+/// reply has the same form as that of [`TAKE`].
 static QUEUE_PROBE: LazyLock<Script> =
     LazyLock::new(|| Script::new("redis.call('DEL', KEYS[1]) return {1, 0}"));
 
@@ -38,7 +40,8 @@ const REDIRECTS_MAX: u32 = 4;
 const RETRY_WAIT_MIN: Duration = Duration::from_millis(100);
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// How often a node of a Redis Cluster is probed, because another may take its place within seconds.
+/// How often a node of a Redis Cluster is probed, because another may take its place within
+/// seconds.
 const CLUSTER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Connects under one set of settings.
@@ -55,7 +58,8 @@ impl RedisStore {
     pub(crate) async fn maintain_connection(&self, dialer: RedisDialer<'_>) {
         let mut tokens = None;
         let mut is_reported = false;
-        // What was learned from these addresses outlives other changes, because the named node may have died since.
+        // What was learned from these addresses outlives other changes, because the named node may
+        // have died since.
         let mut learned = None;
         loop {
             let Some(settings) = self.settings.load_full() else {
@@ -252,7 +256,8 @@ impl Connector<'_> {
         }
     }
 
-    /// Waits for a probe. While it is late, other nodes of a Redis Cluster are asked whether the server has been replaced.
+    /// Waits for a probe. While it is late, other nodes of a Redis Cluster are asked whether the
+    /// server has been replaced.
     async fn unless_replaced(
         &self,
         target: &RedisTarget,
@@ -267,7 +272,8 @@ impl Connector<'_> {
         }
     }
 
-    /// Checks that a Redis server replies within `limit`, by running a script on a key that only probes use.
+    /// Checks that a Redis server replies within `limit`, by running a script on a key that only
+    /// probes use.
     async fn probe(
         &self,
         link: &MultiplexedConnection,

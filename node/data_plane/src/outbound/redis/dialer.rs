@@ -1,8 +1,10 @@
-//! Opens connections to Redis, and chooses the host name against which the server's TLS certificate is verified.
+//! Opens connections to Redis, and chooses the host name against which the server's TLS certificate
+//! is verified.
 //!
-//! A Redis Cluster redirects clients to the addresses of its shards. In a managed cluster, the certificate contains only the host name that
-//! users configure, while other clusters give each shard its own certificate. So after a redirection, both the configured name and the
-//! shard's name are accepted.
+//! A Redis Cluster redirects clients to the addresses of its shards. In a managed cluster, the
+//! certificate contains only the host name that users configure, while other clusters give each
+//! shard its own certificate. So after a redirection, both the configured name and the shard's name
+//! are accepted.
 
 use super::{
     PROBE_TIMEOUT, RedisPurpose,
@@ -25,7 +27,8 @@ use redis::{AsyncConnectionConfig, aio::MultiplexedConnection};
 use std::{net::IpAddr, path::Path, sync::Arc, time::SystemTime};
 use tokio::time::timeout;
 
-/// The parts of the node that are needed to connect to Redis, such as the network and the system's CAs.
+/// The parts of the node that are needed to connect to Redis, such as the network and the system's
+/// CAs.
 #[derive(Clone, Copy)]
 pub(crate) struct RedisDialer<'a> {
     pub(crate) world: &'a dyn World,
@@ -38,7 +41,8 @@ pub(crate) struct RedisDialer<'a> {
 /// A server to connect to.
 pub(super) struct RedisTarget {
     pub(super) server: RedisServer,
-    /// The host in the configured Redis `address`, which has led to this server directly or by a redirection.
+    /// The host in the configured Redis `address`, which has led to this server directly or by a
+    /// redirection.
     pub(super) configured: Arc<str>,
 }
 
@@ -58,7 +62,8 @@ pub(super) struct RedisLink {
 }
 
 impl RedisDialer<'_> {
-    /// Returns a connection that has signed in, and the future that has to be polled for it to work.
+    /// Returns a connection that has signed in, and the future that has to be polled for it to
+    /// work.
     pub(super) async fn dial(
         self,
         sign_in: SignIn<'_>,
@@ -184,8 +189,8 @@ pub(super) fn read_file(
         .unwrap_or_else(|| world.disk().read(path))
 }
 
-/// Loads the TLS settings for Redis. `None` for connections without TLS. Without a `server_name`, the certificate has to have the host that
-/// is connected to.
+/// Loads the TLS settings for Redis. `None` for connections without TLS. Without a `server_name`,
+/// the certificate has to have the host that is connected to.
 fn load_tls(
     settings: &RedisConfig,
     server_name: Option<Arc<str>>,

@@ -1,8 +1,9 @@
 //! Shares cached responses between the nodes of a region by way of Redis.
 //!
-//! Redis stores each response while it is fresh, encrypted with a cluster key. The node that fetches a response from the endpoint holds a
-//! lock in Redis. The lock's value is the Redis server time at which the lock was taken. That time is stored with the response as the start
-//! of its fetch, however late the response is written.
+//! Redis stores each response while it is fresh, encrypted with a cluster key. The node that
+//! fetches a response from the endpoint holds a lock in Redis. The lock's value is the Redis server
+//! time at which the lock was taken. That time is stored with the response as the start of its
+//! fetch, however late the response is written.
 
 use super::{RedisConnection, RedisStore, redis_key};
 use crate::cache::{
@@ -25,10 +26,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The Lua script that returns a cached response, or takes the lock that lets one node fetch it. `KEYS` are the response and the lock.
-/// `ARGV`: whether the response has to be public, the greatest age of its fetch in microseconds, and the lock's lifetime in milliseconds.
-/// Returns the outcome (such as `found`, `wait` or `fetch`), the response's age or the new lock's value, and the response. Times count from
-/// 2026, so that Lua's floats hold them exactly.
+/// The Lua script that returns a cached response, or takes the lock that lets one node fetch it.
+/// `KEYS` are the response and the lock. `ARGV`: whether the response has to be public, the
+/// greatest age of its fetch in microseconds, and the lock's lifetime in milliseconds. Returns the
+/// outcome (such as `found`, `wait` or `fetch`), the response's age or the new lock's value, and
+/// the response. Times count from 2026, so that Lua's floats hold them exactly.
 const ASK: &str = r"
 local time = redis.call('TIME')
 local now = (time[1] - 1767225600) * 1000000 + time[2]
@@ -44,9 +46,11 @@ redis.call('SET', KEYS[2], string.format('%.0f', now), 'PX', ARGV[3])
 return {'fetch', now, ''}
 ";
 
-/// The Lua script that renews or releases the lock of a cache fetch, and stores responses. The first key is the lock. `ARGV` begins with
-/// its expected value, its next value (empty to delete it), and that value's lifetime in milliseconds. Each further key is a response, with
-/// three arguments: whether it is public, its lifetime in milliseconds, and its content. A newer stored response is not overwritten.
+/// The Lua script that renews or releases the lock of a cache fetch, and stores responses. The
+/// first key is the lock. `ARGV` begins with its expected value, its next value (empty to delete
+/// it), and that value's lifetime in milliseconds. Each further key is a response, with three
+/// arguments: whether it is public, its lifetime in milliseconds, and its content. A newer stored
+/// response is not overwritten.
 const END: &str = r"
 if redis.call('GET', KEYS[1]) == ARGV[1] then
   if ARGV[2] == '' then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[2], 'PX', ARGV[3]) end
@@ -62,19 +66,21 @@ return 1
 
 static SCRIPTS: LazyLock<[Script; 2]> = LazyLock::new(|| [ASK, END].map(Script::new));
 
-/// The lifetime of the Redis lock that lets one node fetch a response for the cache. It is renewed during the fetch, and is short so that
-/// another node soon takes over from one that has died.
+/// The lifetime of the Redis lock that lets one node fetch a response for the cache. It is renewed
+/// during the fetch, and is short so that another node soon takes over from one that has died.
 const LOCKED_FOR: Duration = Duration::from_millis(1500);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The first interval at which a node polls Redis for a cached response that another node is fetching. It doubles with each poll.
+/// The first interval at which a node polls Redis for a cached response that another node is
+/// fetching. It doubles with each poll.
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(80);
 
 /// How long Redis holds a response at most.
 const HELD_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A key of the response cache that nodes share in Redis, with the connection and the settings needed to look it up.
+/// A key of the response cache that nodes share in Redis, with the connection and the settings
+/// needed to look it up.
 struct SharedKey {
     settings: Arc<RedisConfig>,
     connection: Arc<RedisConnection>,
@@ -90,7 +96,8 @@ type FetchResult = Result<Arc<StoredResponse>, FetchFailure>;
 struct RedisLease(oneshot::Sender<FetchResult>);
 
 impl RedisStore {
-    /// Asks Redis for a cached response, or for the lock to fetch it. Returns `None` while there is no connection.
+    /// Asks Redis for a cached response, or for the lock to fetch it. Returns `None` while there is
+    /// no connection.
     pub(crate) async fn ask_for_response(
         &self,
         question: TierQuestion,
@@ -164,7 +171,8 @@ impl SharedKey {
         Ok(TierAnswer::Nothing)
     }
 
-    /// Renews the Redis lock of a cache fetch until the fetch has ended, and then writes its result to Redis.
+    /// Renews the Redis lock of a cache fetch until the fetch has ended, and then writes its result
+    /// to Redis.
     async fn hold_lock(self, lock: i64, mut ended: oneshot::Receiver<FetchResult>) {
         let result = loop {
             match timeout(RENEW_INTERVAL, &mut ended).await {
@@ -209,8 +217,8 @@ impl SharedKey {
         };
     }
 
-    /// Sets the fetch lock in Redis to `next` and stores the cached responses, all expiring after `time`. Returns whether Redis has
-    /// confirmed it.
+    /// Sets the fetch lock in Redis to `next` and stores the cached responses, all expiring after
+    /// `time`. Returns whether Redis has confirmed it.
     async fn write(
         &self,
         lock: i64,
@@ -245,7 +253,8 @@ impl SharedKey {
         written.is_ok()
     }
 
-    /// Encrypts a cache entry for Redis. Its cache key is authenticated with the content, so that no response can be moved to another key.
+    /// Encrypts a cache entry for Redis. Its cache key is authenticated with the content, so that
+    /// no response can be moved to another key.
     fn seal(&self, key: CacheKey, item: &SharedItem) -> Vec<u8> {
         let random = [(); 2].map(|()| self.world.random_u64().to_le_bytes());
         let nonce: [u8; NONCE_LEN] = std::array::from_fn(|at| random.as_flattened()[at]);
@@ -274,7 +283,8 @@ impl SharedKey {
         SharedItem::decode(sealed.into(), began, &self.cache)
     }
 
-    /// Returns the cipher for cached responses: AES-GCM-SIV, which stays safe with random nonces however many responses there are.
+    /// Returns the cipher for cached responses: AES-GCM-SIV, which stays safe with random nonces
+    /// however many responses there are.
     fn cipher(&self) -> LessSafeKey {
         LessSafeKey::new(
             UnboundKey::new(&AES_256_GCM_SIV, &self.secret.encryption)

@@ -1,7 +1,7 @@
 //! Asks all Sentinels for the primary, and follows the one that knows the latest failover.
 //!
-//! After a planned failover, the old primary accepts writes for about ten seconds and then drops them. So queues write nothing from the
-//! start of a failover until the new primary is named.
+//! After a planned failover, the old primary accepts writes for about ten seconds and then drops
+//! them. So queues write nothing from the start of a failover until the new primary is named.
 
 use super::{
     ENDED, PROBE_TIMEOUT, RedisDialer, RedisPurpose, RedisStore, UNEXPECTED_REPLY,
@@ -23,12 +23,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How often a Sentinel is asked. It promotes a replica about 200 ms after a failover has begun, and queues have to stop before that.
+/// How often a Sentinel is asked. It promotes a replica about 200 ms after a failover has begun,
+/// and queues have to stop before that.
 const QUEUES_INTERVAL: Duration = Duration::from_millis(100);
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 
-/// How long the last answer of a silent Sentinel counts. The others learn what it knew within a few seconds.
+/// How long the last answer of a silent Sentinel counts. The others learn what it knew within a few
+/// seconds.
 const ANSWER_KEPT: Duration = Duration::from_secs(5);
 
 /// How long a failover may hold messages back before they are refused, and it is reported.
@@ -208,7 +210,8 @@ impl<'a> Sentinels<'a> {
     }
 }
 
-/// Chooses the answer to follow. The first choice waits for all Sentinels, because the quickest may have missed a failover.
+/// Chooses the answer to follow. The first choice waits for all Sentinels, because the quickest may
+/// have missed a failover.
 fn latest<'h>(heard: &'h [Heard], followed: Option<&Answer>, now: Instant) -> Option<&'h Answer> {
     if heard.iter().any(|it| it.answer.is_none() && !it.has_failed) {
         return None;
@@ -253,7 +256,8 @@ async fn ask(link: &RedisLink, name: &str) -> Result<Answer, String> {
             is_leaving: false,
         });
     }
-    // From the promotion until the end of the failover, the state has the new epoch and the old address.
+    // From the promotion until the end of the failover, the state has the new epoch and the old
+    // address.
     let named = redis::cmd("SENTINEL")
         .arg(("GET-MASTER-ADDR-BY-NAME", name))
         .query_async::<(String, u16)>(&mut commands)
@@ -263,7 +267,8 @@ async fn ask(link: &RedisLink, name: &str) -> Result<Answer, String> {
         host: host.into(),
         port,
     };
-    // A promotion between the two replies gives the new address with the old epoch, which the other Sentinels must not outrank.
+    // A promotion between the two replies gives the new address with the old epoch, which the other
+    // Sentinels must not outrank.
     let is_promoted = ["reconf_", "update_"]
         .iter()
         .any(|step| field("failover-state").starts_with(step));

@@ -1,6 +1,7 @@
-//! Authenticates to Redis with a password or an access token. Tokens are sent the way Azure's Redis expects Microsoft Entra ID tokens: the
-//! user name is the token's object id, and the password is the token itself. Azure closes a connection whose token has expired, so `AUTH`
-//! is sent again with each new token.
+//! Authenticates to Redis with a password or an access token. Tokens are sent the way Azure's Redis
+//! expects Microsoft Entra ID tokens: the user name is the token's object id, and the password is
+//! the token itself. Azure closes a connection whose token has expired, so `AUTH` is sent again
+//! with each new token.
 
 use super::{PROBE_INTERVAL, RedisDialer, log_change};
 use crate::{
@@ -15,7 +16,8 @@ use serde_json::Value;
 use std::{convert::Infallible, future::pending, sync::Arc};
 use tokio::time::{sleep, timeout};
 
-/// Authenticates Redis connections under one set of settings, with a password or with access tokens.
+/// Authenticates Redis connections under one set of settings, with a password or with access
+/// tokens.
 #[derive(Clone, Copy)]
 pub(super) struct SignIn<'a> {
     pub(super) settings: &'a RedisConfig,
@@ -61,8 +63,8 @@ impl SignIn<'_> {
             .await
     }
 
-    /// Returns the user and the password or access token with which a new Redis connection authenticates. Fails if there is no usable
-    /// token.
+    /// Returns the user and the password or access token with which a new Redis connection
+    /// authenticates. Fails if there is no usable token.
     pub(super) async fn login(self) -> Result<RedisLogin, String> {
         let Some(tokens) = self.tokens else {
             return Ok(RedisLogin {
@@ -85,8 +87,8 @@ impl SignIn<'_> {
         self.token_login(token)
     }
 
-    /// Authenticates a Redis connection again with each renewed access token. A refusal leaves the connection signed in as it was, so it
-    /// stays in use.
+    /// Authenticates a Redis connection again with each renewed access token. A refusal leaves the
+    /// connection signed in as it was, so it stays in use.
     pub(super) async fn stay_signed_in(
         self,
         mut link: MultiplexedConnection,
@@ -114,8 +116,8 @@ impl SignIn<'_> {
         }
     }
 
-    /// Describes why signing in to Redis has failed, and triggers a renewal if an access token was refused. The server's error text is then
-    /// left out, because it may quote the token.
+    /// Describes why signing in to Redis has failed, and triggers a renewal if an access token was
+    /// refused. The server's error text is then left out, because it may quote the token.
     pub(super) fn failed(self, login: &RedisLogin, error: &RedisError) -> String {
         let (Some(tokens), Some(user), Some(token), Some(code)) =
             (self.tokens, &login.user, &login.password, error.code())

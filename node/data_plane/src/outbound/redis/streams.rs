@@ -1,7 +1,8 @@
 //! Stores a queue's messages in one Redis stream, and its dead letters in a second stream.
 //!
-//! All nodes read as one consumer group. A delivered entry is deleted, so the length of the stream is the backlog. A node periodically
-//! renews its claim on the entries that it holds. If it stops doing so, another node takes over those entries.
+//! All nodes read as one consumer group. A delivered entry is deleted, so the length of the stream
+//! is the backlog. A node periodically renews its claim on the entries that it holds. If it stops
+//! doing so, another node takes over those entries.
 
 mod orders;
 
@@ -19,9 +20,10 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The Lua script that adds a message to a queue in Redis. `KEYS`: the stream, its dead letters, and the deduplication keys for the
-/// message's id and for its id in shoal 0.2.0. `ARGV`: the queue's limit on entries, the request's fingerprint (empty for no
-/// deduplication), its fingerprint in 0.2.0, and the entry's fields.
+/// The Lua script that adds a message to a queue in Redis. `KEYS`: the stream, its dead letters,
+/// and the deduplication keys for the message's id and for its id in shoal 0.2.0. `ARGV`: the
+/// queue's limit on entries, the request's fingerprint (empty for no deduplication), its
+/// fingerprint in 0.2.0, and the entry's fields.
 const ADD: &str = r"
 for i = 3, 4 do
   local earlier = ARGV[2] ~= '' and redis.call('GET', KEYS[i])
@@ -34,9 +36,10 @@ if ARGV[2] ~= '' then redis.call('SET', KEYS[3], ARGV[2], 'EX', 86400) end
 return 'stored'
 ";
 
-/// The Lua script that reads Redis stream entries one by one until they total 256 KiB, so that a reply is not much larger than one message
-/// that has already passed a slow network. The key is the stream. `ARGV`: a [`Source`], the consumer, the start cursor, the most entries,
-/// and the idle time of abandoned ones. Returns the next cursor (empty at the end) and the entries.
+/// The Lua script that reads Redis stream entries one by one until they total 256 KiB, so that a
+/// reply is not much larger than one message that has already passed a slow network. The key is the
+/// stream. `ARGV`: a [`Source`], the consumer, the start cursor, the most entries, and the idle
+/// time of abandoned ones. Returns the next cursor (empty at the end) and the entries.
 const READ: &str = r"
 local how, at, entries, bytes = ARGV[1], ARGV[3], {}, 0
 for _ = 1, ARGV[4] + 0 do
@@ -61,9 +64,10 @@ end
 return {at or '', entries}
 ";
 
-/// The Lua script that deletes a queue's finished entries from Redis, and keeps the failed ones as dead letters. `KEYS` are the stream and
-/// its dead letters. `ARGV` has for each entry its id, and why it failed or an empty string. `XACK` is the first write, so that a Redis
-/// that is out of memory still runs the script.
+/// The Lua script that deletes a queue's finished entries from Redis, and keeps the failed ones as
+/// dead letters. `KEYS` are the stream and its dead letters. `ARGV` has for each entry its id, and
+/// why it failed or an empty string. `XACK` is the first write, so that a Redis that is out of
+/// memory still runs the script.
 const SETTLE: &str = r"
 for i = 1, #ARGV, 2 do
   local dead = ARGV[i+1] ~= '' and redis.call('XRANGE', KEYS[1], ARGV[i], ARGV[i])[1]
@@ -73,8 +77,9 @@ for i = 1, #ARGV, 2 do
 end
 ";
 
-/// The Lua script that replays or discards a queue's dead letters in Redis. `KEYS` are the stream and its dead letters. `ARGV`: whether to
-/// replay, and the ids of dead letters. Returns how many of them it has found.
+/// The Lua script that replays or discards a queue's dead letters in Redis. `KEYS` are the stream
+/// and its dead letters. `ARGV`: whether to replay, and the ids of dead letters. Returns how many
+/// of them it has found.
 const TAKE_DEAD: &str = r"
 local taken = 0
 for i = 2, #ARGV do
@@ -94,11 +99,12 @@ const GROUP: &str = "shoal";
 const READ_MAX: usize = 25;
 const BODY_MAX: usize = 4 << 20;
 
-/// The time between two reads of an empty stream. A read that blocks would hold up the connection, which all queues share.
+/// The time between two reads of an empty stream. A read that blocks would hold up the connection,
+/// which all queues share.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often a node renews its claim on the Redis stream entries that it holds, and reads the stream's length. Another node takes over
-/// entries that were not claimed for `ABANDONED_AFTER`.
+/// How often a node renews its claim on the Redis stream entries that it holds, and reads the
+/// stream's length. Another node takes over entries that were not claimed for `ABANDONED_AFTER`.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 
@@ -110,8 +116,8 @@ type StreamEntry = (String, Vec<Vec<u8>>);
 /// Which entries of a Redis stream are read.
 #[derive(Clone, Copy)]
 enum Source {
-    /// Reads a Redis stream as the consumer group: new entries with the id `>`, or else this consumer's pending entries from the given id
-    /// on.
+    /// Reads a Redis stream as the consumer group: new entries with the id `>`, or else this
+    /// consumer's pending entries from the given id on.
     Group,
     Abandoned,
     All,
@@ -135,10 +141,11 @@ struct Reader<'a> {
     held: BTreeMap<Position, String>,
     settled: Vec<(String, String)>,
     upkeep_at: Instant,
-    /// The cursor of the scan for Redis stream entries that their consumer has abandoned; `None` until the next periodic scan.
+    /// The cursor of the scan for Redis stream entries that their consumer has abandoned; `None`
+    /// until the next periodic scan.
     cursor: Option<String>,
-    /// The cursor for re-reading this node's own pending Redis stream entries: those read before a restart, or sent in a reply that never
-    /// arrived.
+    /// The cursor for re-reading this node's own pending Redis stream entries: those read before a
+    /// restart, or sent in a reply that never arrived.
     own: Option<String>,
     has_group: bool,
 }
@@ -234,7 +241,8 @@ impl RedisQueue<'_> {
         }
     }
 
-    /// Tracks the length of the queue's Redis stream, and reads from it if `receives`. `consumer` is the name of the node.
+    /// Tracks the length of the queue's Redis stream, and reads from it if `receives`. `consumer`
+    /// is the name of the node.
     pub(crate) async fn run(&self, consumer: &str, receives: bool) -> Infallible {
         let (held, settled) = Default::default();
         let mut reader = Reader {
@@ -274,8 +282,9 @@ impl RedisQueue<'_> {
         }
     }
 
-    /// Deletes delivered entries from the queue's Redis stream, moves failed ones to its dead letters, and reads further entries if
-    /// `receives`. Returns whether there may be more to read at once.
+    /// Deletes delivered entries from the queue's Redis stream, moves failed ones to its dead
+    /// letters, and reads further entries if `receives`. Returns whether there may be more to read
+    /// at once.
     async fn exchange(
         &self,
         streams: &mut Streams,
@@ -426,7 +435,8 @@ impl RedisQueue<'_> {
 }
 
 impl Streams {
-    /// Reads up to `most` entries of a Redis stream. Also returns the cursor for the next read, unless there are no more.
+    /// Reads up to `most` entries of a Redis stream. Also returns the cursor for the next read,
+    /// unless there are no more.
     async fn read(
         &mut self,
         key: &str,
@@ -457,7 +467,8 @@ impl Streams {
     }
 }
 
-/// Converts a stream entry to a message. The id of an entry begins with the time at which it was added.
+/// Converts a stream entry to a message. The id of an entry begins with the time at which it was
+/// added.
 fn message_of(entry: &str, fields: Vec<Vec<u8>>) -> BrokerMessage {
     let mut fields = fields.into_iter();
     let mut properties = BTreeMap::new();

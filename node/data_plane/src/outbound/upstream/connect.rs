@@ -1,4 +1,5 @@
-//! Opens connections to endpoints: resolves the name, connects by TCP, and does the TLS handshake if the endpoint speaks TLS.
+//! Opens connections to endpoints: resolves the name, connects by TCP, and does the TLS handshake
+//! if the endpoint speaks TLS.
 
 use super::proxy_header::{self, CallerAddresses};
 use crate::{
@@ -32,13 +33,15 @@ pub struct ConnectTarget {
     pub(crate) tls: bool,
     /// Set if every connection begins with a PROXY header.
     pub(crate) proxy_protocol: Option<ProxyProtocolVersion>,
-    /// `host:port`, or the host alone if the port is the scheme's default. Sent as `Host` unless the route sets another one.
+    /// `host:port`, or the host alone if the port is the scheme's default. Sent as `Host` unless
+    /// the route sets another one.
     pub authority: HeaderValue,
     /// Set if the address is known, so that the name is not resolved.
     address: Option<SocketAddr>,
     /// The endpoint's address in the other family (IPv4 or IPv6).
     fallback_address: Option<SocketAddr>,
-    /// Whether the last connection succeeded at `fallback_address`. The next one tries that address first.
+    /// Whether the last connection succeeded at `fallback_address`. The next one tries that address
+    /// first.
     prefers_fallback: AtomicBool,
     pub(crate) name_servers: NameServers,
     resolved: Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
@@ -90,7 +93,8 @@ impl fmt::Display for ConnectError {
 }
 
 impl ConnectTarget {
-    /// Creates the connection target for an endpoint. `name_servers` are used if the endpoint is a name without a known address.
+    /// Creates the connection target for an endpoint. `name_servers` are used if the endpoint is a
+    /// name without a known address.
     pub fn new(
         located: &LocatedEndpoint,
         protocol: EndpointProtocol,
@@ -129,7 +133,8 @@ impl ConnectTarget {
         self.host.starts_with('/')
     }
 
-    /// Returns the endpoint's name for the access log: its authority, or the path of its Unix socket.
+    /// Returns the endpoint's name for the access log: its authority, or the path of its Unix
+    /// socket.
     pub fn short_name(&self) -> Option<&str> {
         if self.is_socket() {
             Some(&self.host)
@@ -191,7 +196,8 @@ impl ConnectTarget {
         self.dial_for(None, world, tls, purpose, within).await
     }
 
-    /// Opens a connection like `dial`, with the addresses of a caller for the PROXY header if there is one.
+    /// Opens a connection like `dial`, with the addresses of a caller for the PROXY header if there
+    /// is one.
     pub(super) async fn dial_for(
         &self,
         caller: Option<CallerAddresses>,
@@ -282,8 +288,8 @@ impl ConnectTarget {
         })
     }
 
-    /// Checks that an address is allowed, and connects to it. Every connection to a target is opened here, so the address that is checked
-    /// is the one that is connected to.
+    /// Checks that an address is allowed, and connects to it. Every connection to a target is
+    /// opened here, so the address that is checked is the one that is connected to.
     async fn connect_to(&self, world: &dyn World, address: SocketAddr) -> io::Result<BoxStream> {
         self.name_servers.guard.check_address(address)?;
         world.connect(address).await
@@ -295,7 +301,8 @@ impl ConnectTarget {
         world.connect_socket(path).await
     }
 
-    /// Connects to one of an endpoint's two addresses (IPv4 and IPv6), trying first the one that worked last time.
+    /// Connects to one of an endpoint's two addresses (IPv4 and IPv6), trying first the one that
+    /// worked last time.
     async fn connect_by_either(
         &self,
         world: &dyn World,
@@ -366,7 +373,8 @@ impl ConnectTarget {
     }
 }
 
-/// Tries addresses in order. One that does not respond may use half of the remaining time, so that there is time for the next.
+/// Tries addresses in order. One that does not respond may use half of the remaining time, so that
+/// there is time for the next.
 async fn connect_to_first(
     target: &ConnectTarget,
     world: &dyn World,
@@ -387,7 +395,8 @@ async fn connect_to_first(
             Ok(Err(error)) => ConnectError::Refused(error),
             Err(_elapsed) => ConnectError::TimedOut,
         };
-        // "Connection refused" is the more useful error: the other one is often only that this machine has no route for the other family.
+        // "Connection refused" is the more useful error: the other one is often only that this
+        // machine has no route for the other family.
         if !matches!(
             &failure,
             ConnectError::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused

@@ -1,5 +1,5 @@
-//! Notifies the node when an idle service without running actors is used. Such a service has no open connections, so the check is needed
-//! only when a connection is opened.
+//! Notifies the node when an idle service without running actors is used. Such a service has no
+//! open connections, so the check is needed only when a connection is opened.
 
 use cluster::lock;
 use config::ServiceName;
@@ -12,14 +12,16 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The idle services that have opened a connection, and now need their actors (background tasks) to be started.
+/// The idle services that have opened a connection, and now need their actors (background tasks) to
+/// be started.
 #[derive(Default)]
 pub(crate) struct UsedServices {
     names: Mutex<BTreeSet<ServiceName>>,
     added: Notify,
 }
 
-/// Reports the first connection to an endpoint, so that the actors (background tasks) of its idle service are started.
+/// Reports the first connection to an endpoint, so that the actors (background tasks) of its idle
+/// service are started.
 pub(crate) struct FirstUse {
     pub(super) service: ServiceName,
     used: Arc<UsedServices>,
@@ -27,7 +29,8 @@ pub(crate) struct FirstUse {
 }
 
 impl UsedServices {
-    /// Waits until an idle service, whose actors (background tasks) are not running, may have opened a connection.
+    /// Waits until an idle service, whose actors (background tasks) are not running, may have
+    /// opened a connection.
     pub(crate) async fn wait(&self) {
         self.added.notified().await;
     }
@@ -46,10 +49,11 @@ impl FirstUse {
         }
     }
 
-    /// Reports the idle service as used, unless that has been done, so that its actors (background tasks) are started. Call it after the
-    /// new connection has been counted in its pool.
+    /// Reports the idle service as used, unless that has been done, so that its actors (background
+    /// tasks) are started. Call it after the new connection has been counted in its pool.
     pub(super) fn note(&self) {
-        // With the fence in `expect`: either its caller sees the connection, or the flag is seen here.
+        // With the fence in `expect`: either its caller sees the connection, or the flag is seen
+        // here.
         fence(SeqCst);
         if !self.has_happened.swap(true, SeqCst) {
             lock(&self.used.names).insert(self.service.clone());
@@ -57,8 +61,9 @@ impl FirstUse {
         }
     }
 
-    /// Re-arms the trigger, so that the next connection to the endpoint starts the background tasks of its idle service. The calling
-    /// function then has to check for connections that are already open.
+    /// Re-arms the trigger, so that the next connection to the endpoint starts the background tasks
+    /// of its idle service. The calling function then has to check for connections that are already
+    /// open.
     pub(crate) fn expect(&self) {
         self.has_happened.store(false, SeqCst);
         fence(SeqCst);

@@ -1,8 +1,9 @@
 //! An HTTP/1.1 connection to an endpoint, polled by the request that holds it.
 //!
-//! shoal has a codec of its own here for three reasons. The request polls the exchange itself, without a task or a channel in between. An
-//! idle connection holds no buffer. And a response that two parsers could read differently is refused before any of it is used. The
-//! submodules for heads and bodies work on bytes only and use no sockets.
+//! shoal has a codec of its own here for three reasons. The request polls the exchange itself,
+//! without a task or a channel in between. An idle connection holds no buffer. And a response that
+//! two parsers could read differently is refused before any of it is used. The submodules for heads
+//! and bodies work on bytes only and use no sockets.
 
 mod body;
 mod head;
@@ -69,7 +70,8 @@ pub struct UpstreamH1 {
     interim_count: u32,
     /// Receives interim responses, if the caller accepts them.
     interims: Option<Arc<InterimResponses>>,
-    /// Whether the connection has been idle before. Only then can its loss be due to the endpoint's idle timeout.
+    /// Whether the connection has been idle before. Only then can its loss be due to the endpoint's
+    /// idle timeout.
     pub(super) is_reused: bool,
     /// When the connection was opened, in ticks of the pool's coarse clock.
     pub(super) opened_at: u32,
@@ -77,21 +79,24 @@ pub struct UpstreamH1 {
     pub(super) idle_since: u32,
     /// When a request last took the connection, in ticks of the pool's coarse clock.
     pub(super) taken_at: u32,
-    /// The idle time after which the endpoint may close the connection, in ticks of the pool's coarse clock.
+    /// The idle time after which the endpoint may close the connection, in ticks of the pool's
+    /// coarse clock.
     idle_max: u32,
     /// The caller that the connection's PROXY header has named.
     pub(super) caller: Option<CallerAddresses>,
-    /// Whether a request has authenticated the connection, as with NTLM. It then never serves another caller.
+    /// Whether a request has authenticated the connection, as with NTLM. It then never serves
+    /// another caller.
     pub(super) is_private: bool,
-    /// The downstream connection that this one is pinned to, as with NTLM, and where it waits for the next request. A pinned connection
-    /// without an owner is closed.
+    /// The downstream connection that this one is pinned to, as with NTLM, and where it waits for
+    /// the next request. A pinned connection without an owner is closed.
     pub(super) owner: Option<Box<ConnectionOwner>>,
     permit: UpstreamPermit,
 }
 
 /// Why an exchange ended without a response.
 pub(crate) enum ExchangeError {
-    /// No byte of the request was written to the connection. Holds the whole request body, for another attempt.
+    /// No byte of the request was written to the connection. Holds the whole request body, for
+    /// another attempt.
     Unsent(UploadBody),
     /// The endpoint reports that it has not processed the request.
     Unprocessed,
@@ -126,8 +131,9 @@ impl fmt::Display for ExchangeError {
     }
 }
 
-/// A connection after the endpoint has accepted an upgrade, with the bytes that followed the response's head. It counts as one of the
-/// endpoint's connections for as long as the permit is held.
+/// A connection after the endpoint has accepted an upgrade, with the bytes that followed the
+/// response's head. It counts as one of the endpoint's connections for as long as the permit is
+/// held.
 pub(crate) struct Tunnel {
     pub(crate) early_bytes: Bytes,
     pub(crate) stream: BoxStream,
@@ -160,8 +166,8 @@ impl UpstreamH1 {
 
     /// Whether an idle connection is still open and the endpoint has sent nothing on it.
     ///
-    /// Polled outside tokio's budget: a task that has used up its budget gets "pending" for every stream, and would take a closed
-    /// connection, or one with unexpected bytes, for a usable one.
+    /// Polled outside tokio's budget: a task that has used up its budget gets "pending" for every
+    /// stream, and would take a closed connection, or one with unexpected bytes, for a usable one.
     pub(super) fn is_alive(&mut self, cx: &mut Context<'_>) -> bool {
         let mut byte = [0];
         pin!(unconstrained(poll_fn(
@@ -181,8 +187,9 @@ impl UpstreamH1 {
 
     /// Whether the endpoint may be about to close the connection, by the timeout that it has sent.
     ///
-    /// The endpoint counts from the last byte that it sent. That time is unknown here if a caller reads its response slowly, so the time is
-    /// counted from the request. After a long exchange, a new connection is opened.
+    /// The endpoint counts from the last byte that it sent. That time is unknown here if a caller
+    /// reads its response slowly, so the time is counted from the request. After a long exchange, a
+    /// new connection is opened.
     pub(super) fn is_closing(&self, tick: u32) -> bool {
         tick.wrapping_sub(self.taken_at) >= self.idle_max
     }
@@ -198,7 +205,8 @@ impl UpstreamH1 {
         self.permit.end_stream();
     }
 
-    /// Prepares a request. [`UpstreamH1::poll_head`] sends it and passes interim responses to `interims`.
+    /// Prepares a request. [`UpstreamH1::poll_head`] sends it and passes interim responses to
+    /// `interims`.
     pub(crate) fn start_request(
         &mut self,
         head: &RequestHead<'_>,
@@ -215,7 +223,8 @@ impl UpstreamH1 {
         self.is_private && self.owner.is_none()
     }
 
-    /// Sends the rest of a request whose endpoint has already switched protocols, so that no byte of its body is lost.
+    /// Sends the rest of a request whose endpoint has already switched protocols, so that no byte
+    /// of its body is lost.
     pub(crate) fn poll_sent(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
         self.sending.poll(&mut self.stream, cx);
         if self.sending.is_under_way() {
@@ -228,7 +237,8 @@ impl UpstreamH1 {
         })
     }
 
-    /// Sends the request and waits for the head of the response. Its body comes from [`UpstreamH1::poll_frame`].
+    /// Sends the request and waits for the head of the response. Its body comes from
+    /// [`UpstreamH1::poll_frame`].
     pub(crate) fn poll_head(
         &mut self,
         cx: &mut Context<'_>,
@@ -241,8 +251,8 @@ impl UpstreamH1 {
             return Poll::Ready(Err(self.lost(None)));
         }
         loop {
-            // An error in sending is reported only if there is no response: an endpoint may reject a body, respond and close the
-            // connection.
+            // An error in sending is reported only if there is no response: an endpoint may reject
+            // a body, respond and close the connection.
             let arrived = match ready!(self.poll_arrival(cx)) {
                 Ok(arrived) => arrived,
                 Err(error) => return Poll::Ready(Err(self.lost(Some(error)))),
@@ -277,7 +287,8 @@ impl UpstreamH1 {
     }
 
     fn read_head(&mut self, arrived: Bytes) -> Result<Option<Response<()>>, ResponseHeadError> {
-        // A head can only end at the end of a line, so it is not parsed again for every byte. Its first bytes show another protocol.
+        // A head can only end at the end of a line, so it is not parsed again for every byte. Its
+        // first bytes show another protocol.
         let is_parsed = self.partial.is_empty() || arrived.contains(&b'\n');
         let mut whole = if self.partial.is_empty() {
             arrived
@@ -356,8 +367,8 @@ impl UpstreamH1 {
         }
     }
 
-    /// Takes the rest of a response body with a `Content-Length`, if exactly that many bytes are buffered and the request is completely
-    /// sent.
+    /// Takes the rest of a response body with a `Content-Length`, if exactly that many bytes are
+    /// buffered and the request is completely sent.
     #[inline]
     pub(crate) fn take_arrived_body(&mut self) -> Option<Bytes> {
         let has_arrived = matches!(
@@ -379,7 +390,8 @@ impl UpstreamH1 {
         self.remaining.size_hint()
     }
 
-    /// Notes that the response may never end, so that the pool can open another connection in this one's place.
+    /// Notes that the response may never end, so that the pool can open another connection in this
+    /// one's place.
     pub(crate) fn begin_stream(&mut self) {
         self.permit.begin_stream();
     }

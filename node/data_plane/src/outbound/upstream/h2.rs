@@ -50,17 +50,20 @@ pub(super) const STREAMS_MAX: usize = 100;
 /// The initial flow-control window of a stream, in bytes.
 const STREAM_WINDOW: u32 = 256 * 1024;
 
-/// The initial window of a connection, in bytes. It has room for all streams, so that callers which do not read block no others.
+/// The initial window of a connection, in bytes. It has room for all streams, so that callers which
+/// do not read block no others.
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * STREAMS_MAX as u32;
 
-/// The bytes that the HTTP/2 codec may spend on keeping track of small DATA frames, until shoal takes them and joins their data.
+/// The bytes that the HTTP/2 codec may spend on keeping track of small DATA frames, until shoal
+/// takes them and joins their data.
 const FRAMES_BUDGET: usize = 64 * 1024 * 1024;
 
-/// An HTTP/2 connection gets no new streams once its codec has seen this many empty DATA frames. The codec closes the connection after
-/// twice as many.
+/// An HTTP/2 connection gets no new streams once its codec has seen this many empty DATA frames.
+/// The codec closes the connection after twice as many.
 const EMPTY_FRAMES_MAX: usize = 50;
 
-/// An unassigned HTTP/2 frame type, which the codec ignores (RFC 9113, section 4.1). Empty DATA frames are rewritten to it.
+/// An unassigned HTTP/2 frame type, which the codec ignores (RFC 9113, section 4.1). Empty DATA
+/// frames are rewritten to it.
 const UNKNOWN_TYPE: u8 = 0xfe;
 
 /// The offset of the type byte in an HTTP/2 frame header, in bytes before the header's end.
@@ -79,13 +82,15 @@ struct UpstreamH2State {
     allowed: AtomicUsize,
     /// Whether new streams are refused.
     closing: AtomicBool,
-    /// The number of reads from the connection. If it has not changed since an earlier check, the endpoint has sent nothing in between.
+    /// The number of reads from the connection. If it has not changed since an earlier check, the
+    /// endpoint has sent nothing in between.
     reads: AtomicUsize,
     /// The value of `reads` when the last request was sent.
     reads_at_request: AtomicUsize,
     /// Whether new streams are refused until the endpoint sends something.
     is_silent: AtomicBool,
-    /// Whether another member has just reported the endpoint as silent, and (next field) the task that has to check it.
+    /// Whether another member has just reported the endpoint as silent, and (next field) the task
+    /// that has to check it.
     is_suspected: AtomicBool,
     task: AtomicWaker,
     counts: Arc<PoolState>,
@@ -119,7 +124,8 @@ impl UpstreamH2 {
         let state = Arc::new(UpstreamH2State {
             bodies,
             streams: AtomicUsize::new(0),
-            // Requests do not wait for the endpoint's settings. The number of streams that it allowed on an earlier connection is assumed.
+            // Requests do not wait for the endpoint's settings. The number of streams that it
+            // allowed on an earlier connection is assumed.
             allowed: AtomicUsize::new(match counts.streams.load(Relaxed) {
                 0 => STREAMS_MAX,
                 known => known.min(STREAMS_MAX),
@@ -137,7 +143,8 @@ impl UpstreamH2 {
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .data_frame_budget(FRAMES_BUDGET)
-            // Far above the limit that is checked later, because the codec reports a larger head only as malformed.
+            // Far above the limit that is checked later, because the codec reports a larger head
+            // only as malformed.
             .max_header_list_size(4 * RESPONSE_HEAD_MAX as u32)
             .max_send_buffer_size(1024 * 1024)
             .enable_push(false);
@@ -250,7 +257,8 @@ fn grow_windows(
     }
 }
 
-/// Tells the endpoint the window of streams, unless it has yet to acknowledge the last SETTINGS frame.
+/// Tells the endpoint the window of streams, unless it has yet to acknowledge the last SETTINGS
+/// frame.
 fn send_settings(
     connection: &mut Connection<ReadCountingStream, Bytes>,
     state: &UpstreamH2State,
@@ -327,8 +335,8 @@ impl UpstreamStream {
         })
     }
 
-    /// Records that the endpoint has refused this stream without processing it. The connection gets no new streams, unless the refusal was
-    /// for too many streams.
+    /// Records that the endpoint has refused this stream without processing it. The connection gets
+    /// no new streams, unless the refusal was for too many streams.
     pub(crate) fn report_refused(&self) {
         let streams_max = self.sender.current_max_send_streams();
         self.state.counts.streams.store(streams_max, Relaxed);
@@ -337,8 +345,8 @@ impl UpstreamStream {
         }
     }
 
-    /// Records that this stream's response is late. If the endpoint has sent nothing since the stream was started, the connection may be
-    /// dead and gets no new streams.
+    /// Records that this stream's response is late. If the endpoint has sent nothing since the
+    /// stream was started, the connection may be dead and gets no new streams.
     pub(crate) fn report_late(&self) {
         if self.state.reads.load(Relaxed) == self.reads {
             self.state.closing.store(true, Relaxed);
@@ -382,8 +390,9 @@ fn is_too_large(headers: &http::HeaderMap) -> bool {
         || headers.values().map(|value| value.len()).sum::<usize>() > RESPONSE_HEAD_MAX
 }
 
-/// Classifies an HTTP/2 error. The request counts as unprocessed if the endpoint refused the stream, or if the stream comes after the last
-/// one that its GOAWAY names (RFC 9113, sections 6.8 and 8.7).
+/// Classifies an HTTP/2 error. The request counts as unprocessed if the endpoint refused the
+/// stream, or if the stream comes after the last one that its GOAWAY names (RFC 9113, sections 6.8
+/// and 8.7).
 fn exchange_error(error: h2::Error) -> ExchangeError {
     if error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
         return ExchangeError::Unprocessed;
@@ -391,7 +400,8 @@ fn exchange_error(error: h2::Error) -> ExchangeError {
     ExchangeError::Broken(error.into())
 }
 
-/// Wraps the socket of an upstream HTTP/2 connection. It counts reads, and hides empty DATA frames from the HTTP/2 codec.
+/// Wraps the socket of an upstream HTTP/2 connection. It counts reads, and hides empty DATA frames
+/// from the HTTP/2 codec.
 struct ReadCountingStream {
     io: BoxStream,
     state: Arc<UpstreamH2State>,
@@ -401,8 +411,9 @@ struct ReadCountingStream {
 }
 
 impl ReadCountingStream {
-    /// Hides empty DATA frames from the HTTP/2 codec by changing their type. Some servers send one with each flush, and the codec treats
-    /// those that do not end a body as an attack, however far apart they are.
+    /// Hides empty DATA frames from the HTTP/2 codec by changing their type. Some servers send one
+    /// with each flush, and the codec treats those that do not end a body as an attack, however far
+    /// apart they are.
     fn hide_empty_frames(&mut self, bytes: &mut [u8]) {
         let mut end = 0;
         while let Some((frame, behind)) = self.frames.next(&bytes[end..]) {

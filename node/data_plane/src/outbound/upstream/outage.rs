@@ -1,7 +1,9 @@
-//! Writes a log line and emits an event when connections to an endpoint begin to fail, and when they succeed again.
+//! Writes a log line and emits an event when connections to an endpoint begin to fail, and when
+//! they succeed again.
 //!
-//! A failed connection is not logged for each request: there is one line at the beginning of an outage and one at its end. If an endpoint
-//! alternates between both, at most one outage a minute is logged. The last error is kept for the admin API.
+//! A failed connection is not logged for each request: there is one line at the beginning of an
+//! outage and one at its end. If an endpoint alternates between both, at most one outage a minute
+//! is logged. The last error is kept for the admin API.
 
 use super::{
     Upstream,
@@ -25,7 +27,8 @@ use std::{
 pub struct Outage {
     /// The endpoint and its service, as written in log lines.
     endpoint: String,
-    /// Whether the last attempt to connect to the endpoint failed. Checked without a lock, so that successful connections are cheap.
+    /// Whether the last attempt to connect to the endpoint failed. Checked without a lock, so that
+    /// successful connections are cheap.
     is_ongoing: AtomicBool,
     history: Mutex<OutageHistory>,
     events: Arc<EventLog>,

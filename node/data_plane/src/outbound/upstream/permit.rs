@@ -1,4 +1,5 @@
-//! Permits for connections to one endpoint. They bound the number of open connections, and carry a signal that closes all of them.
+//! Permits for connections to one endpoint. They bound the number of open connections, and carry a
+//! signal that closes all of them.
 
 use cluster::lock;
 use futures_util::task::AtomicWaker;
@@ -15,7 +16,8 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The connection counts of one pool. They are shared with every permit, so that a connection may outlive its upstream.
+/// The connection counts of one pool. They are shared with every permit, so that a connection may
+/// outlive its upstream.
 #[derive(Default)]
 pub(super) struct PoolState {
     pub(super) open: AtomicUsize,
@@ -23,9 +25,11 @@ pub(super) struct PoolState {
     pub(super) streaming: AtomicUsize,
     pub(super) waiting: AtomicUsize,
     pub(super) freed: Notify,
-    /// The number of concurrent streams that the endpoint last allowed on an HTTP/2 connection; 0 before it has sent its settings.
+    /// The number of concurrent streams that the endpoint last allowed on an HTTP/2 connection; 0
+    /// before it has sent its settings.
     pub(super) streams: AtomicUsize,
-    /// The signals by which the pool's open connections can be closed. The list may still have entries of closed connections.
+    /// The signals by which the pool's open connections can be closed. The list may still have
+    /// entries of closed connections.
     close_signals: Mutex<Vec<Weak<CloseSignal>>>,
 }
 
@@ -51,7 +55,8 @@ impl PoolState {
             .ok()?;
         let signal = Arc::new(CloseSignal::default());
         let mut signals = self.close_signals();
-        // Signals of closed connections are removed in batches, which is cheaper than a search for each.
+        // Signals of closed connections are removed in batches, which is cheaper than a search for
+        // each.
         if signals.len() > 2 * self.open.load(Relaxed) {
             signals.retain(|signal| signal.strong_count() > 0);
         }
@@ -66,7 +71,8 @@ impl PoolState {
 
     /// Wakes one waiting request after a connection or a permit has been freed.
     pub(super) fn notify_freed(&self) {
-        // With the fence in `add_waiter`: either the waiter is seen here, or it sees what was freed.
+        // With the fence in `add_waiter`: either the waiter is seen here, or it sees what was
+        // freed.
         fence(SeqCst);
         if self.waiting.load(Relaxed) > 0 {
             self.freed.notify_one();
@@ -93,7 +99,8 @@ impl PoolState {
 }
 
 impl UpstreamPermit {
-    /// Ready once the connection has to close. The task that polls the connection has to check this before it waits for anything else.
+    /// Ready once the connection has to close. The task that polls the connection has to check this
+    /// before it waits for anything else.
     pub(crate) fn poll_close(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.close_signal.waker.register(cx.waker());
         if self.close_signal.is_set.load(Acquire) {

@@ -1,4 +1,5 @@
-//! The pool of connections to one endpoint. Requests take connections and return them directly, without a message to an actor.
+//! The pool of connections to one endpoint. Requests take connections and return them directly,
+//! without a message to an actor.
 
 mod by_caller;
 mod maintenance;
@@ -30,8 +31,9 @@ use std::{
 };
 use tokio::sync::Mutex as WaitingMutex;
 
-/// The unit in which the ages of pooled connections are counted, so that returning a connection needs no clock. It is short because some
-/// endpoints close idle connections after only one or two seconds.
+/// The unit in which the ages of pooled connections are counted, so that returning a connection
+/// needs no clock. It is short because some endpoints close idle connections after only one or two
+/// seconds.
 pub(super) const TICK: Duration = Duration::from_millis(250);
 
 /// Converts a duration to whole ticks (`TICK`) of the pool's coarse clock.
@@ -44,14 +46,15 @@ pub struct Upstream {
     tls: ArcSwapOption<UpstreamTls>,
     policy: Mutex<PoolPolicy>,
     bounds: PoolBounds,
-    /// The idle HTTP/1.1 connections. Each thread returns connections to its own list, so that threads rarely wait for a lock, and a
-    /// connection stays with its worker. A thread whose list is empty takes from the others before it opens one, so the bounds hold for the
-    /// node.
+    /// The idle HTTP/1.1 connections. Each thread returns connections to its own list, so that
+    /// threads rarely wait for a lock, and a connection stays with its worker. A thread whose list
+    /// is empty takes from the others before it opens one, so the bounds hold for the node.
     idle_lists: LazyPerWorker<Mutex<IdleList>>,
     /// The number of connections in all idle lists.
     idle: AtomicUsize,
     h2_connections: Mutex<Vec<PooledH2>>,
-    /// Held while an HTTP/2 connection is opened, so that a burst of first requests opens one connection and not one for each.
+    /// Held while an HTTP/2 connection is opened, so that a burst of first requests opens one
+    /// connection and not one for each.
     opening: WaitingMutex<()>,
     /// Whether ALPN selected HTTP/2 on the last connection.
     speaks_h2: AtomicBool,
@@ -79,7 +82,8 @@ struct Retirement {
     within: Duration,
 }
 
-/// The connection pool's limits and idle timeout, copied from its policy into atomics for requests to read.
+/// The connection pool's limits and idle timeout, copied from its policy into atomics for requests
+/// to read.
 #[derive(Default)]
 struct PoolBounds {
     connections: AtomicUsize,
@@ -98,7 +102,8 @@ impl PoolBounds {
     }
 }
 
-/// A list of idle HTTP/1.1 connections. They are boxed, because connections are moved between the list, the request and the response.
+/// A list of idle HTTP/1.1 connections. They are boxed, because connections are moved between the
+/// list, the request and the response.
 type IdleList = Vec<Box<UpstreamH1>>;
 
 struct PooledH2 {
@@ -106,11 +111,13 @@ struct PooledH2 {
     /// The caller that the connection's PROXY header has named.
     caller: Option<CallerAddresses>,
     opened: u32,
-    /// The tick of the pool's coarse clock at which the connection was last seen with a request in flight.
+    /// The tick of the pool's coarse clock at which the connection was last seen with a request in
+    /// flight.
     used: u32,
 }
 
-/// An upstream connection leased to one request: a whole HTTP/1.1 connection, or one stream of an HTTP/2 connection.
+/// An upstream connection leased to one request: a whole HTTP/1.1 connection, or one stream of an
+/// HTTP/2 connection.
 pub enum PooledConnection {
     H1(Box<UpstreamH1>),
     H2(UpstreamStream),
@@ -198,8 +205,9 @@ impl Upstream {
         self.counts.open.load(Relaxed)
     }
 
-    /// Returns a connection that is already open: an idle one, or a stream of an HTTP/2 connection. For an endpoint that gets a PROXY
-    /// header, use [`Upstream::lease_for`] instead of this function, `lease` or `lease_new`.
+    /// Returns a connection that is already open: an idle one, or a stream of an HTTP/2 connection.
+    /// For an endpoint that gets a PROXY header, use [`Upstream::lease_for`] instead of this
+    /// function, `lease` or `lease_new`.
     pub(crate) fn lease_open(&self) -> Option<PooledConnection> {
         if self.prefers_h2() {
             self.take_stream().map(PooledConnection::H2)
@@ -226,8 +234,8 @@ impl Upstream {
         self.target.protocol == EndpointProtocol::H2 || self.speaks_h2.load(Relaxed)
     }
 
-    /// Returns a connection that has not been idle, for requests that must not be sent on one that the endpoint may be about to close. If
-    /// the pool is full, it waits for whatever becomes free.
+    /// Returns a connection that has not been idle, for requests that must not be sent on one that
+    /// the endpoint may be about to close. If the pool is full, it waits for whatever becomes free.
     pub(crate) async fn lease_new(
         &self,
         world: &Arc<dyn World>,
@@ -272,7 +280,8 @@ impl Upstream {
         within: Duration,
     ) -> Result<PooledConnection, ConnectError> {
         let Ok(_opening) = tokio::time::timeout(within, self.opening.lock()).await else {
-            // The task that holds the lock may itself wait for a free connection, which is no fault of the endpoint.
+            // The task that holds the lock may itself wait for a free connection, which is no fault
+            // of the endpoint.
             let full = self.open_connections() >= self.connections_max();
             return Err(if full {
                 ConnectError::PoolFull
@@ -322,8 +331,9 @@ impl Upstream {
         Some(stream)
     }
 
-    /// Returns the idle connection that was returned last, because the endpoint is least likely to have closed it. Connections that exceed
-    /// our idle timeout or the endpoint's are skipped, even if the pool's actor has not closed them yet.
+    /// Returns the idle connection that was returned last, because the endpoint is least likely to
+    /// have closed it. Connections that exceed our idle timeout or the endpoint's are skipped, even
+    /// if the pool's actor has not closed them yet.
     fn take_idle(&self) -> Option<Box<UpstreamH1>> {
         self.take_from(self.idle_lists.own()).or_else(|| {
             self.idle_lists
@@ -350,7 +360,8 @@ impl Upstream {
         }
     }
 
-    /// Returns a connection to the pool after an exchange. If it cannot carry another request, it is closed.
+    /// Returns a connection to the pool after an exchange. If it cannot carry another request, it
+    /// is closed.
     pub(crate) fn give_back(&self, mut connection: Box<UpstreamH1>) {
         if !connection.is_ready() || self.is_retired.load(Relaxed) {
             return;
@@ -391,7 +402,8 @@ impl Upstream {
         let _waiting = WaiterGuard(&self.counts.waiting);
         let room = async {
             loop {
-                // Registered before the checks, so that nothing is missed that is freed in between: two waiters may be notified at once.
+                // Registered before the checks, so that nothing is missed that is freed in between:
+                // two waiters may be notified at once.
                 let mut freed = pin!(self.counts.freed.notified());
                 freed.as_mut().enable();
                 if let Some(connection) = self.take_idle() {

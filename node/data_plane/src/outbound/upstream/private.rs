@@ -1,8 +1,9 @@
 //! Upstream connections that are pinned to one downstream connection.
 //!
-//! NTLM and Negotiate authenticate a connection, and the endpoint attributes every later request on that connection to the same user. So a
-//! connection that has carried such credentials never returns to the shared pool. It is kept for the same caller's next request, and is
-//! closed together with the downstream connection.
+//! NTLM and Negotiate authenticate a connection, and the endpoint attributes every later request on
+//! that connection to the same user. So a connection that has carried such credentials never
+//! returns to the shared pool. It is kept for the same caller's next request, and is closed
+//! together with the downstream connection.
 
 use super::{Upstream, UpstreamH1};
 use cluster::lock;
@@ -13,11 +14,12 @@ use std::{
     task::{Context, Waker},
 };
 
-/// The most idle upstream connections that are pinned to one downstream connection, as with NTLM. Beyond that the oldest is closed, and the
-/// caller has to sign in again.
+/// The most idle upstream connections that are pinned to one downstream connection, as with NTLM.
+/// Beyond that the oldest is closed, and the caller has to sign in again.
 const KEPT_MAX: usize = 8;
 
-/// The idle upstream connections that are pinned to one downstream connection, because NTLM or Negotiate has authenticated them.
+/// The idle upstream connections that are pinned to one downstream connection, because NTLM or
+/// Negotiate has authenticated them.
 #[derive(Default)]
 pub(crate) struct PrivateConnections(Mutex<IdleConnections>);
 
@@ -26,7 +28,8 @@ type IdleConnections = Vec<Box<UpstreamH1>>;
 pub(super) struct ConnectionOwner {
     connections: Weak<PrivateConnections>,
     upstream: Weak<Upstream>,
-    /// The caller's address. A trusted proxy may send the requests of many callers over one connection.
+    /// The caller's address. A trusted proxy may send the requests of many callers over one
+    /// connection.
     client_ip: IpAddr,
 }
 
@@ -73,8 +76,8 @@ impl PrivateConnections {
             .any(|connection| endpoint_of(connection, upstreams, client_ip).is_some())
     }
 
-    /// Takes an idle upstream connection that is pinned to this caller, as with NTLM, and leads to one of `upstreams`. Also returns its
-    /// index in `upstreams`.
+    /// Takes an idle upstream connection that is pinned to this caller, as with NTLM, and leads to
+    /// one of `upstreams`. Also returns its index in `upstreams`.
     #[cold]
     pub(crate) fn take(
         &self,
@@ -101,7 +104,8 @@ impl PrivateConnections {
         None
     }
 
-    /// Returns a pinned upstream connection (as with NTLM) to the idle list of its downstream connection, or closes it if that is gone.
+    /// Returns a pinned upstream connection (as with NTLM) to the idle list of its downstream
+    /// connection, or closes it if that is gone.
     #[cold]
     pub(super) fn give_back(connection: Box<UpstreamH1>) {
         let Some(connections) = connection

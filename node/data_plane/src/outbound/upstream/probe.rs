@@ -1,5 +1,5 @@
-//! Sends active health probes to endpoints. Each probe opens its own connection, so that it neither depends on the state of pooled
-//! connections nor takes a connection away from requests.
+//! Sends active health probes to endpoints. Each probe opens its own connection, so that it neither
+//! depends on the state of pooled connections nor takes a connection away from requests.
 //!
 //! [`ProbeReply::check`] decides whether a response is good.
 

@@ -1,4 +1,5 @@
-//! Encodes the PROXY protocol header (version 1 or 2, without extensions), which passes the caller's address to an endpoint.
+//! Encodes the PROXY protocol header (version 1 or 2, without extensions), which passes the
+//! caller's address to an endpoint.
 
 use config::ProxyProtocolVersion;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,7 +14,8 @@ pub(crate) struct CallerAddresses {
 }
 
 impl CallerAddresses {
-    /// Converts the listener's address to the caller's address family, because endpoints refuse a PROXY header that mixes families.
+    /// Converts the listener's address to the caller's address family, because endpoints refuse a
+    /// PROXY header that mixes families.
     pub(crate) fn new(caller: SocketAddr, listener: SocketAddr) -> Self {
         let source = caller.ip().to_canonical();
         let destination = match (source, listener.ip().to_canonical()) {
@@ -28,7 +30,8 @@ impl CallerAddresses {
     }
 }
 
-/// Encodes a PROXY protocol header. Without a caller, the header says that the connection is the node's own.
+/// Encodes a PROXY protocol header. Without a caller, the header says that the connection is the
+/// node's own.
 pub(super) fn encode(version: ProxyProtocolVersion, caller: Option<CallerAddresses>) -> Vec<u8> {
     let Some(CallerAddresses {
         source,

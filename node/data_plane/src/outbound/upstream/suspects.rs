@@ -1,7 +1,8 @@
-//! The endpoints that have just gone silent or failed a probe here, which the other members of a cluster should check too.
+//! The endpoints that have just gone silent or failed a probe here, which the other members of a
+//! cluster should check too.
 //!
-//! The more nodes there are, the fewer requests and probes each sends to an endpoint, and the later it would notice by itself. A report only
-//! makes a node check: it acts on what it then observes.
+//! The more nodes there are, the fewer requests and probes each sends to an endpoint, and the later
+//! it would notice by itself. A report only makes a node check: it acts on what it then observes.
 
 use cluster::lock;
 use std::{
@@ -11,10 +12,12 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The most endpoints that wait to be reported, and the most that count as recently reported. Further ones are dropped.
+/// The most endpoints that wait to be reported, and the most that count as recently reported.
+/// Further ones are dropped.
 const SUSPECTS_MAX: usize = 256;
 
-/// An endpoint is not reported or checked again for this long, so that the reports do not grow with the number of nodes.
+/// An endpoint is not reported or checked again for this long, so that the reports do not grow with
+/// the number of nodes.
 const REPEATED_AFTER: Duration = Duration::from_secs(4);
 
 /// The names of a service and of one of its endpoints.
@@ -43,7 +46,8 @@ impl SuspectEndpoints {
         std::mem::take(&mut lock(&self.unreported))
     }
 
-    /// Returns those of the endpoints that no member has reported recently, and notes them as reported.
+    /// Returns those of the endpoints that no member has reported recently, and notes them as
+    /// reported.
     pub(crate) fn news(
         &self,
         suspects: impl IntoIterator<Item = Suspect>,

@@ -1,4 +1,5 @@
-//! Tests of a connection pool against a loopback server. The tests advance the pool's coarse clock manually.
+//! Tests of a connection pool against a loopback server. The tests advance the pool's coarse clock
+//! manually.
 
 use super::*;
 use crate::{outbound::request_body::UploadBody, world::RealWorld};

@@ -1,4 +1,5 @@
-//! Exchanges a caller's token for one that is meant for a service: by RFC 8693, or by Entra ID's on-behalf-of flow.
+//! Exchanges a caller's token for one that is meant for a service: by RFC 8693, or by Entra ID's
+//! on-behalf-of flow.
 
 use super::{
     token_fetcher::RESPONSE_MAX, token_request::parameter_text, token_response::read_token,
@@ -36,7 +37,8 @@ use tokio::{sync::Semaphore, time::timeout};
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CALLS_MAX: usize = 64;
 
-/// The longest time for which a token is used, so that a change of rights or keys at the issuer takes effect.
+/// The longest time for which a token is used, so that a change of rights or keys at the issuer
+/// takes effect.
 const TTL_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// A caller's token that a provider has accepted.
@@ -266,7 +268,8 @@ fn fields<'a>(settings: &'a TokenExchange, token: &'a str) -> Vec<(&'a str, &'a 
     fields.into_iter().collect()
 }
 
-/// RFC 8693 has `invalid_request` for a token that the issuer does not accept, and Entra ID `invalid_grant` or `interaction_required`.
+/// RFC 8693 has `invalid_request` for a token that the issuer does not accept, and Entra ID
+/// `invalid_grant` or `interaction_required`.
 fn error_of(status: StatusCode, members: &Value) -> ExchangeError {
     let code = members["error"].as_str().unwrap_or_default();
     let is_of_caller = matches!(

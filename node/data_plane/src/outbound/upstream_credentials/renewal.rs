@@ -1,27 +1,32 @@
 //! Decides when an access token is fetched, and how long it is used.
 //!
-//! A token is renewed after about three quarters of its lifetime. If the renewal fails, the token stays in use until it expires, and the
-//! fetch is retried with increasing backoff. If an endpoint refuses the token, it is renewed early, unless fetches are currently failing.
+//! A token is renewed after about three quarters of its lifetime. If the renewal fails, the token
+//! stays in use until it expires, and the fetch is retried with increasing backoff. If an endpoint
+//! refuses the token, it is renewed early, unless fetches are currently failing.
 
 use cluster::backoff::backoff;
 use std::time::{Duration, Instant};
 
-/// The shortest time between two fetches of an access token. Azure's metadata service requires this interval.
+/// The shortest time between two fetches of an access token. Azure's metadata service requires this
+/// interval.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The longest backoff between failing fetches of an access token.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// The longest time between two failing fetches while there is no access token, or soon will be none.
+/// The longest time between two failing fetches while there is no access token, or soon will be
+/// none.
 const RETRY_MAX_URGENT: Duration = Duration::from_secs(15);
 
 /// The longest `Retry-After` of a token endpoint that is honoured.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// The shortest time between two fetches of an access token that are caused by endpoints refusing it. A new token may be refused as well.
+/// The shortest time between two fetches of an access token that are caused by endpoints refusing
+/// it. A new token may be refused as well.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The renewal schedule of an access token: its lifetime and the time of the next fetch. There is one fetch at a time.
+/// The renewal schedule of an access token: its lifetime and the time of the next fetch. There is
+/// one fetch at a time.
 #[derive(Clone, Debug)]
 pub(super) struct TokenRenewal {
     token: Option<TokenLife>,
@@ -43,7 +48,8 @@ pub(super) struct TokenLife {
 pub(super) enum RetryAdvice {
     /// Retry the token request soon, because the cause of its failure is likely to pass.
     Soon,
-    /// Retry at long intervals: the token request itself was refused, and only a change of settings somewhere will help.
+    /// Retry at long intervals: the token request itself was refused, and only a change of settings
+    /// somewhere will help.
     Seldom,
     /// Retry the token request only after this time, which the server has given in `Retry-After`.
     After(Duration),
@@ -64,13 +70,14 @@ impl TokenRenewal {
         self.fetch_at
     }
 
-    /// Returns the validity period of the current access token, or `None` if there is none or it has expired.
+    /// Returns the validity period of the current access token, or `None` if there is none or it
+    /// has expired.
     pub(super) fn current(&self, now: Instant) -> Option<TokenLife> {
         self.token.filter(|token| now < token.ends)
     }
 
-    /// Records a token that was requested at `asked` and is valid for `lifetime`, and schedules its renewal at 70 to 80% of that. `random`
-    /// spreads the renewals of several nodes.
+    /// Records a token that was requested at `asked` and is valid for `lifetime`, and schedules its
+    /// renewal at 70 to 80% of that. `random` spreads the renewals of several nodes.
     pub(super) fn fetched(
         &mut self,
         asked: Instant,
@@ -108,7 +115,8 @@ impl TokenRenewal {
             };
     }
 
-    /// Records that an endpoint has refused the access token. Returns whether this triggers an early fetch of a new token.
+    /// Records that an endpoint has refused the access token. Returns whether this triggers an
+    /// early fetch of a new token.
     pub(super) fn refused(&mut self, now: Instant) -> bool {
         let is_recent = self
             .refused_at

@@ -1,4 +1,5 @@
-//! Fetches an access token whenever the [`TokenKeeper`] reports that a fetch is due, and logs failed fetches.
+//! Fetches an access token whenever the [`TokenKeeper`] reports that a fetch is due, and logs
+//! failed fetches.
 
 use super::{
     TokenKeeper,
@@ -76,7 +77,8 @@ pub(crate) struct TokenFetcher<'a> {
 }
 
 impl TokenFetcher<'_> {
-    /// Fetches a token whenever one is due, forever. `tls` is called for each fetch, so that new CAs take effect.
+    /// Fetches a token whenever one is due, forever. `tls` is called for each fetch, so that new
+    /// CAs take effect.
     pub(crate) async fn run(
         self,
         tls: impl Fn() -> Result<Option<Arc<UpstreamTls>>, TlsError>,
@@ -89,7 +91,8 @@ impl TokenFetcher<'_> {
         }
     }
 
-    /// Fetches one access token if it is due. Used where tokens are needed too seldom to keep one ready.
+    /// Fetches one access token if it is due. Used where tokens are needed too seldom to keep one
+    /// ready.
     pub(crate) async fn fetch_if_due(
         &self,
         tls: impl FnOnce() -> Result<Option<Arc<UpstreamTls>>, TlsError>,
@@ -101,7 +104,8 @@ impl TokenFetcher<'_> {
         }
     }
 
-    /// Stores the result of a token fetch. A cause of failure is logged once, not with each attempt.
+    /// Stores the result of a token fetch. A cause of failure is logged once, not with each
+    /// attempt.
     fn keep(&self, asked: Instant, fetched: Result<IssuedToken, TokenError>) {
         let (holder, before) = (self.holder, self.tokens.last_error());
         match &fetched {
@@ -144,7 +148,8 @@ impl TokenFetcher<'_> {
             self.proxy
         };
         let tls = tls.map_err(|error| TokenError::soon(error.to_string()))?;
-        // A document that may use the node's identity may ask the metadata service for its token, and for nothing else.
+        // A document that may use the node's identity may ask the metadata service for its token,
+        // and for nothing else.
         let is_own_identity = matches!(
             grant,
             TokenGrant::ManagedIdentity(identity)

@@ -1,4 +1,5 @@
-//! Holds the access token for a service or for `[redis]`, and signals when the next fetch is due. [`TokenRenewal`] computes the schedule.
+//! Holds the access token for a service or for `[redis]`, and signals when the next fetch is due.
+//! [`TokenRenewal`] computes the schedule.
 
 use super::{
     renewal::TokenRenewal,
@@ -24,7 +25,8 @@ pub(crate) const TOKEN_WAIT: Duration = Duration::from_secs(5);
 /// How many requests can wait for a service's first access token at a time.
 const WAITING_MAX: usize = 10_000;
 
-/// Holds the current access token and its renewal schedule. It outlives the task that renews the token.
+/// Holds the current access token and its renewal schedule. It outlives the task that renews the
+/// token.
 pub struct TokenKeeper {
     grant: TokenGrant,
     state: watch::Sender<TokenState>,
@@ -35,7 +37,8 @@ struct TokenState {
     renewal: TokenRenewal,
     /// The `Authorization` value with the latest token, which may have expired.
     authorization: Option<HeaderValue>,
-    /// Why the last fetch of an access token has failed, and when. `None` once a fetch has succeeded.
+    /// Why the last fetch of an access token has failed, and when. `None` once a fetch has
+    /// succeeded.
     error: Option<(Arc<str>, Instant)>,
 }
 
@@ -55,8 +58,8 @@ impl TokenState {
 }
 
 impl TokenKeeper {
-    /// Creates the token keeper for these credentials. Returns `before` if its tokens are issued for the same settings, and `None` for
-    /// credentials with a fixed value.
+    /// Creates the token keeper for these credentials. Returns `before` if its tokens are issued
+    /// for the same settings, and `None` for credentials with a fixed value.
     pub(crate) fn of(
         credentials: &UpstreamCredentials,
         before: Option<&Arc<Self>>,
@@ -128,7 +131,8 @@ impl TokenKeeper {
         }
     }
 
-    /// Stores the token or the error of a fetch that began at `asked`, and schedules the next fetch.
+    /// Stores the token or the error of a fetch that began at `asked`, and schedules the next
+    /// fetch.
     pub(super) fn keep(
         &self,
         asked: Instant,
@@ -157,7 +161,8 @@ impl TokenKeeper {
             .map(|(what, _)| what.clone())
     }
 
-    /// Waits for an access token that has not expired and differs from `known`, and returns it without the prefix `Bearer`.
+    /// Waits for an access token that has not expired and differs from `known`, and returns it
+    /// without the prefix `Bearer`.
     pub(crate) async fn next_token(&self, known: Option<&Secret>, world: &dyn World) -> Secret {
         let is_new = |state: &TokenState| {
             state.renewal.current(world.now()).is_some()
@@ -173,16 +178,16 @@ impl TokenKeeper {
         Secret::new(state.bare_token().unwrap_or_default())
     }
 
-    /// Requests a new access token because `token`, from [`Self::next_token`], was refused. Does nothing if `token` has been replaced by
-    /// now.
+    /// Requests a new access token because `token`, from [`Self::next_token`], was refused. Does
+    /// nothing if `token` has been replaced by now.
     pub(crate) fn token_refused(&self, token: &Secret, now: Instant) {
         self.state.send_if_modified(|state| {
             state.bare_token() == Some(token.reveal()) && state.renewal.refused(now)
         });
     }
 
-    /// Adds the access token to an upstream request, unless its route has set `Authorization`. Returns `false` if there is no token at the
-    /// moment.
+    /// Adds the access token to an upstream request, unless its route has set `Authorization`.
+    /// Returns `false` if there is no token at the moment.
     pub(crate) fn attach(&self, headers: &mut HeaderMap, now: Instant) -> bool {
         if headers.contains_key(header::AUTHORIZATION) {
             return true;
@@ -193,8 +198,8 @@ impl TokenKeeper {
             .is_some()
     }
 
-    /// Waits for an access token and adds it to an upstream request. Returns false after `within`, or as soon as the next fetch is known to
-    /// come later than that.
+    /// Waits for an access token and adds it to an upstream request. Returns false after `within`,
+    /// or as soon as the next fetch is known to come later than that.
     pub(crate) async fn wait_and_attach(
         &self,
         headers: &mut HeaderMap,
@@ -213,8 +218,8 @@ impl TokenKeeper {
         self.attach(headers, world.now())
     }
 
-    /// Triggers a renewal of the access token if the endpoint has refused it with a 401. `headers` are those of the request, whose token
-    /// may have been replaced by now.
+    /// Triggers a renewal of the access token if the endpoint has refused it with a 401. `headers`
+    /// are those of the request, whose token may have been replaced by now.
     pub(crate) fn response_received(
         &self,
         status: StatusCode,

@@ -1,4 +1,5 @@
-//! Builds the HTTP requests that fetch access tokens, following the OAuth standards and Microsoft's documentation.
+//! Builds the HTTP requests that fetch access tokens, following the OAuth standards and Microsoft's
+//! documentation.
 
 use crate::{outbound::client_proof::ShownProof, protocol::request_target::push_encoded};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -10,7 +11,8 @@ use http::{HeaderValue, Request, header};
 use http_body_util::Full;
 use std::path::Path;
 
-/// How an access token is obtained: by OAuth client credentials, a managed identity or a workload identity.
+/// How an access token is obtained: by OAuth client credentials, a managed identity or a workload
+/// identity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum TokenGrant {
     OAuth(OAuthClient),
@@ -19,7 +21,8 @@ pub(super) enum TokenGrant {
 }
 
 impl TokenGrant {
-    /// Returns the grant by which these credentials get tokens, or `None` for credentials with a fixed value.
+    /// Returns the grant by which these credentials get tokens, or `None` for credentials with a
+    /// fixed value.
     pub(super) fn of(credentials: &UpstreamCredentials) -> Option<Self> {
         match credentials {
             UpstreamCredentials::Basic { .. }
@@ -114,8 +117,8 @@ pub(super) fn parameter_text(parameter: &TokenParameter) -> &str {
     }
 }
 
-/// Builds a token request for the metadata service of an Azure virtual machine, or for that of App Service and Container Apps, which
-/// requires an extra header.
+/// Builds a token request for the metadata service of an Azure virtual machine, or for that of App
+/// Service and Container Apps, which requires an extra header.
 fn managed_identity(identity: &ManagedIdentity) -> http::Result<Request<Full<Bytes>>> {
     let version = if identity.identity_header.is_some() {
         "2019-08-01"
@@ -139,7 +142,8 @@ fn managed_identity(identity: &ManagedIdentity) -> http::Result<Request<Full<Byt
     .body(Full::default())
 }
 
-/// Builds a client credentials request for Entra ID that uses a federated credential instead of a client secret.
+/// Builds a client credentials request for Entra ID that uses a federated credential instead of a
+/// client secret.
 fn federated_token(
     identity: &WorkloadIdentity,
     assertion: &Secret,
@@ -187,7 +191,8 @@ pub(crate) fn basic_authorization(user: &str, password: &str) -> HeaderValue {
     .expect("base64 is a header value")
 }
 
-/// Creates a header value marked as sensitive, so that it is neither printed nor indexed by HTTP/2 header compression.
+/// Creates a header value marked as sensitive, so that it is neither printed nor indexed by HTTP/2
+/// header compression.
 pub(crate) fn secret_value(text: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::from_str(text).ok()?;
     value.set_sensitive(true);

@@ -10,7 +10,8 @@ use std::time::{Duration, SystemTime};
 /// The lifetime of a token whose response does not name one.
 const LIFETIME_DEFAULT: Duration = Duration::from_secs(300);
 
-/// The longest token lifetime. A longer one is truncated, so that adding it to an instant cannot overflow.
+/// The longest token lifetime. A longer one is truncated, so that adding it to an instant cannot
+/// overflow.
 const LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// How much of a server's own description of an error is shown, in characters.
@@ -24,7 +25,8 @@ pub(super) struct IssuedToken {
     pub(super) lifetime: Duration,
 }
 
-/// Why an access token could not be fetched, and when to retry. The text is for operators and contains no secret.
+/// Why an access token could not be fetched, and when to retry. The text is for operators and
+/// contains no secret.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct TokenError {
     pub(super) what: String,
@@ -87,8 +89,9 @@ pub(super) fn read_token(
     })
 }
 
-/// Whether an OAuth `token_type` means a bearer token, also under another name such as Apigee's `BearerToken`. Types such as `DPoP` and
-/// `mac` need a proof with each request, so endpoints would refuse such a token alone.
+/// Whether an OAuth `token_type` means a bearer token, also under another name such as Apigee's
+/// `BearerToken`. Types such as `DPoP` and `mac` need a proof with each request, so endpoints would
+/// refuse such a token alone.
 fn is_bearer(kind: &str) -> bool {
     let letters: String = kind
         .chars()
@@ -101,8 +104,9 @@ fn is_bearer(kind: &str) -> bool {
         || matches!(&*letters, "" | "token" | "access")
 }
 
-/// Returns a token's lifetime from `expires_in` and `expires_on`. The earlier end counts: a service that answers from its cache may repeat
-/// the `expires_in` of the time of issue. App Service names only the date, and a date of 0 stands for none.
+/// Returns a token's lifetime from `expires_in` and `expires_on`. The earlier end counts: a service
+/// that answers from its cache may repeat the `expires_in` of the time of issue. App Service names
+/// only the date, and a date of 0 stands for none.
 pub(crate) fn lifetime(members: &Value, wall: SystemTime) -> Duration {
     let date = seconds(&members["expires_on"]).filter(|at| !at.is_zero());
     let until_date = date.map(|at| at.saturating_sub(unix_time(wall)));
@@ -113,8 +117,8 @@ pub(crate) fn lifetime(members: &Value, wall: SystemTime) -> Duration {
         .unwrap_or(LIFETIME_DEFAULT)
 }
 
-/// Reads a JSON number of seconds. Accepts strings, which Microsoft's services send, and truncates fractions, which come from servers that
-/// compute a lifetime.
+/// Reads a JSON number of seconds. Accepts strings, which Microsoft's services send, and truncates
+/// fractions, which come from servers that compute a lifetime.
 fn seconds(value: &Value) -> Option<Duration> {
     let number = value
         .as_f64()
@@ -124,8 +128,8 @@ fn seconds(value: &Value) -> Option<Duration> {
     Some(Duration::from_secs(number as u64))
 }
 
-/// Decides when to retry a failed token fetch. 404, 410 and 429 are what Azure's metadata service answers while it is updated or busy. Any
-/// other 4xx is an error in the request.
+/// Decides when to retry a failed token fetch. 404, 410 and 429 are what Azure's metadata service
+/// answers while it is updated or busy. Any other 4xx is an error in the request.
 fn retry_advice(status: u16, headers: &HeaderMap) -> RetryAdvice {
     let after = retry_after(headers, None);
     match (status, after) {

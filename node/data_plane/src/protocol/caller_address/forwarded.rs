@@ -1,7 +1,9 @@
-//! Parses the `Forwarded` header (RFC 7239) strictly, from right to left, and stops at the first error.
+//! Parses the `Forwarded` header (RFC 7239) strictly, from right to left, and stops at the first
+//! error.
 //!
-//! The trusted proxy wrote the last element, and a caller may have written the earlier ones. A caller must not be able to invalidate the
-//! proxy's element: without it, the proxy would be mistaken for the caller.
+//! The trusted proxy wrote the last element, and a caller may have written the earlier ones. A
+//! caller must not be able to invalidate the proxy's element: without it, the proxy would be
+//! mistaken for the caller.
 
 use super::{HOPS_MAX, Scheme, address};
 use crate::protocol::request_target;
@@ -11,7 +13,8 @@ use std::net::IpAddr;
 /// What one proxy says about the request that it received.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct ForwardedElement<'a> {
-    /// The address in `for`. `None` for `unknown`, for an obfuscated name and where there is no `for`.
+    /// The address in `for`. `None` for `unknown`, for an obfuscated name and where there is no
+    /// `for`.
     pub(super) address: Option<IpAddr>,
     pub(super) scheme: Option<Scheme>,
     pub(super) host: Option<&'a str>,
@@ -29,8 +32,8 @@ impl<'a> ForwardedElements<'a> {
     }
 }
 
-/// Parses all `Forwarded` headers as one list, from the last element backwards. Stops at a malformed element or after `HOPS_MAX` elements.
-/// Returns `None` if no element was read.
+/// Parses all `Forwarded` headers as one list, from the last element backwards. Stops at a
+/// malformed element or after `HOPS_MAX` elements. Returns `None` if no element was read.
 pub(super) fn parse(headers: &HeaderMap) -> Option<ForwardedElements<'_>> {
     let mut elements = ForwardedElements {
         nearest_first: Default::default(),
@@ -48,8 +51,8 @@ pub(super) fn parse(headers: &HeaderMap) -> Option<ForwardedElements<'_>> {
     (elements.length > 0).then_some(elements)
 }
 
-/// Returns a predicate that matches the commas between the elements of `Forwarded`, but not those in quotes. It ignores backslash escapes,
-/// because an element with one is treated as malformed.
+/// Returns a predicate that matches the commas between the elements of `Forwarded`, but not those
+/// in quotes. It ignores backslash escapes, because an element with one is treated as malformed.
 fn outside_quotes() -> impl FnMut(&u8) -> bool {
     let mut quoted = false;
     move |byte| {
@@ -92,8 +95,8 @@ fn element(piece: &[u8]) -> Option<ForwardedElement<'_>> {
     }
 }
 
-/// Parses a parameter value of `Forwarded`, and returns it with the remaining text. It is a token or a quoted string without escapes: no
-/// address, scheme or host needs one.
+/// Parses a parameter value of `Forwarded`, and returns it with the remaining text. It is a token
+/// or a quoted string without escapes: no address, scheme or host needs one.
 fn value(text: &str) -> Option<(&str, &str)> {
     match text.strip_prefix('"') {
         Some(quoted) => quoted
@@ -109,7 +112,8 @@ fn value(text: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Parses the value of `for` into an address. `Some(None)` for a proxy that hides its caller's address; `None` for a malformed value.
+/// Parses the value of `for` into an address. `Some(None)` for a proxy that hides its caller's
+/// address; `None` for a malformed value.
 fn node(value: &str) -> Option<Option<IpAddr>> {
     let name = value.rsplit_once(':').map_or(value, |(name, _)| name);
     let hidden =
@@ -143,7 +147,8 @@ mod tests {
     use http::HeaderValue;
     use proptest::prelude::*;
 
-    /// Checks the addresses parsed from a `Forwarded` value. `expected` lists them nearest hop first, or is `None` if the value is dropped.
+    /// Checks the addresses parsed from a `Forwarded` value. `expected` lists them nearest hop
+    /// first, or is `None` if the value is dropped.
     fn check(value: &str, expected: Option<&str>) {
         let mut headers = HeaderMap::new();
         headers.insert(

@@ -1,4 +1,5 @@
-//! Builds a header's value on the stack, so that it costs one allocation rather than one for each piece.
+//! Builds a header's value on the stack, so that it costs one allocation rather than one for each
+//! piece.
 
 use http::HeaderValue;
 use std::{
@@ -6,7 +7,8 @@ use std::{
     net::IpAddr,
 };
 
-/// Up to `N` bytes of visible ASCII. A longer text panics, so callers choose `N` for the longest value.
+/// Up to `N` bytes of visible ASCII. A longer text panics, so callers choose `N` for the longest
+/// value.
 pub(crate) struct HeaderText<const N: usize> {
     bytes: [u8; N],
     length: usize,

@@ -30,7 +30,8 @@ fn find(peer: &str, headers: &HeaderMap) -> RequestOrigin {
     )
 }
 
-/// `lines` arrive from `peer`. Checks the caller's address and all headers that the endpoint receives.
+/// `lines` arrive from `peer`. Checks the caller's address and all headers that the endpoint
+/// receives.
 fn check(
     peer: &str,
     lines: &[(&'static str, &str)],

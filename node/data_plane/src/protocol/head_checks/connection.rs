@@ -7,7 +7,8 @@ use http::HeaderValue;
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct NominatedFields {
     pub(super) upgrade: bool,
-    /// Whether `Connection` names headers other than the well-known hop-by-hop ones, which are always removed.
+    /// Whether `Connection` names headers other than the well-known hop-by-hop ones, which are
+    /// always removed.
     pub(super) others: bool,
 }
 
@@ -26,7 +27,8 @@ pub(super) fn parse(value: &HeaderValue) -> Result<NominatedFields, RequestHeadE
     Ok(named)
 }
 
-/// Parses a response's `Connection` value, ignoring errors: an endpoint's mistake is no reason to withhold its response.
+/// Parses a response's `Connection` value, ignoring errors: an endpoint's mistake is no reason to
+/// withhold its response.
 pub(super) fn parse_leniently(value: &HeaderValue) -> NominatedFields {
     let mut named = NominatedFields::default();
     for token in tokens(value) {
@@ -54,8 +56,8 @@ pub(super) fn tokens(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
         .filter(|token| !token.is_empty())
 }
 
-/// Whether `Connection` may list this header name, which gets the header removed as hop-by-hop. If any name were allowed, callers could
-/// remove a header that a check before the endpoint relies on.
+/// Whether `Connection` may list this header name, which gets the header removed as hop-by-hop. If
+/// any name were allowed, callers could remove a header that a check before the endpoint relies on.
 pub(super) fn may_nominate(token: &[u8]) -> bool {
     let begins = |prefix: &str| {
         token

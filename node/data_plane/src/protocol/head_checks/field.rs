@@ -20,7 +20,8 @@ pub(super) enum FieldKind {
     Http2Settings,
     /// A header that tells endpoints the authenticated client. Only shoal may set it.
     Identity,
-    /// `Forwarded`, `X-Forwarded-*` or `X-Real-IP`. Only trusted proxies and shoal may set these headers.
+    /// `Forwarded`, `X-Forwarded-*` or `X-Real-IP`. Only trusted proxies and shoal may set these
+    /// headers.
     Origin,
     Cookie,
     /// Lists the gateways that have forwarded the request.
@@ -29,10 +30,11 @@ pub(super) enum FieldKind {
     NamedByConnection,
     /// A flag rather than a kind of header: the request has more than one `Cookie` header.
     SplitCookies,
-    /// A flag rather than a kind of header: some header name has an underscore, or another character that endpoints may take for a hyphen.
+    /// A flag rather than a kind of header: some header name has an underscore, or another
+    /// character that endpoints may take for a hyphen.
     Underscored,
-    /// A flag rather than a kind of header: the request asks for an upgrade other than a WebSocket, which only a `transparent` route passes
-    /// on.
+    /// A flag rather than a kind of header: the request asks for an upgrade other than a WebSocket,
+    /// which only a `transparent` route passes on.
     OtherUpgrade,
 }
 
@@ -128,8 +130,9 @@ impl FieldSet {
     }
 }
 
-/// Whether a name has only letters, digits and hyphens. CGI and its successors turn `-` into `_`, and PHP and others also `.` and further
-/// signs, so that some endpoints would read `Content_Length` or `Content.Length` as a length.
+/// Whether a name has only letters, digits and hyphens. CGI and its successors turn `-` into `_`,
+/// and PHP and others also `.` and further signs, so that some endpoints would read
+/// `Content_Length` or `Content.Length` as a length.
 pub(super) fn is_plain(name: &str) -> bool {
     // Nearly all names are plain, so a loop without an early exit is faster.
     name.bytes()

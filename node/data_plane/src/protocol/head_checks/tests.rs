@@ -22,7 +22,8 @@ fn bounds() -> ListenerBounds {
     }
 }
 
-/// Parses a head in the notation of HTTP/1: `GET / HTTP/1.1`, then one header per line. With `HTTP/2`, the target is a whole URI.
+/// Parses a head in the notation of HTTP/1: `GET / HTTP/1.1`, then one header per line. With
+/// `HTTP/2`, the target is a whole URI.
 fn parts(text: &str) -> Parts {
     let mut lines = text
         .lines()

@@ -1,5 +1,6 @@
-//! Prevents header spoofing through underscores in header names. CGI and its successors treat `X_User` as `X-User`, and PHP does the same
-//! with `X.User`. Names with special characters other than `_` are allowed on every listener, unless they imitate another header.
+//! Prevents header spoofing through underscores in header names. CGI and its successors treat
+//! `X_User` as `X-User`, and PHP does the same with `X.User`. Names with special characters other
+//! than `_` are allowed on every listener, unless they imitate another header.
 
 use super::{
     CheckedHead,
@@ -13,8 +14,8 @@ pub(crate) fn first_underscored(headers: &HeaderMap) -> Option<&HeaderName> {
     headers.keys().find(|name| name.as_str().contains('_'))
 }
 
-/// Removes and returns the headers that have `_` or another special character in their name and that `which` accepts. `which` also gets the
-/// name spelled with hyphens.
+/// Removes and returns the headers that have `_` or another special character in their name and
+/// that `which` accepts. `which` also gets the name spelled with hyphens.
 pub(crate) fn take_underscored(
     headers: &mut HeaderMap,
     which: impl Fn(&HeaderName, &str, &HeaderMap) -> bool,
@@ -42,7 +43,8 @@ pub fn is_reserved(hyphened: &str) -> bool {
     !matches!(FieldKind::of(hyphened), FieldKind::Ordinary) || hyphened == "x-request-id"
 }
 
-/// Removes the headers that an endpoint could mistake for one of `names`, because they have `_` or another sign in place of a hyphen.
+/// Removes the headers that an endpoint could mistake for one of `names`, because they have `_` or
+/// another sign in place of a hyphen.
 #[cold]
 pub(crate) fn remove_lookalikes<'n>(
     headers: &mut HeaderMap,
@@ -64,8 +66,8 @@ pub(crate) fn remove_lookalikes<'n>(
     }
 }
 
-/// Removes a header such as `X_User` if the request also has `X-User`, or if the route removes or sets that name, because an endpoint could
-/// take one for the other.
+/// Removes a header such as `X_User` if the request also has `X-User`, or if the route removes or
+/// sets that name, because an endpoint could take one for the other.
 #[inline]
 pub(crate) fn remove_underscored_duplicates(
     headers: &mut HeaderMap,
@@ -79,8 +81,9 @@ pub(crate) fn remove_underscored_duplicates(
     }
 }
 
-/// Removes the caller's headers in `names`, which only an external authorisation service may set, also if spelled with `_` or the like for
-/// `-`. Must be called after the caller is identified, because its credential may be in such a header.
+/// Removes the caller's headers in `names`, which only an external authorisation service may set,
+/// also if spelled with `_` or the like for `-`. Must be called after the caller is identified,
+/// because its credential may be in such a header.
 pub(crate) fn remove_service_headers(
     headers: &mut HeaderMap,
     head: &CheckedHead,

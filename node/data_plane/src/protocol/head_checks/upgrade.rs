@@ -1,10 +1,12 @@
-//! Parses the protocols in the `Upgrade` header. Protocols that carry HTTP, such as `h2c`, are never forwarded, because requests inside the
-//! tunnel would reach the endpoint without being checked against any route.
+//! Parses the protocols in the `Upgrade` header. Protocols that carry HTTP, such as `h2c`, are
+//! never forwarded, because requests inside the tunnel would reach the endpoint without being
+//! checked against any route.
 
 use super::connection::tokens;
 use http::{HeaderMap, HeaderValue, header::UPGRADE};
 
-/// Returns the `Upgrade` value to forward: the caller's protocols without those that carry HTTP. `None` if no protocol is left.
+/// Returns the `Upgrade` value to forward: the caller's protocols without those that carry HTTP.
+/// `None` if no protocol is left.
 pub(crate) fn offered_protocols(headers: &HeaderMap) -> Option<HeaderValue> {
     let offered = || headers.get_all(UPGRADE).iter().flat_map(tokens);
     let passed: Vec<&[u8]> = offered().filter(|protocol| may_pass(protocol)).collect();
@@ -24,8 +26,9 @@ pub(crate) fn may_switch(headers: &HeaderMap) -> bool {
         .all(may_pass)
 }
 
-/// Whether an `Upgrade` protocol may be forwarded: it must not carry HTTP. A protocol is a name with an optional version (RFC 9110, section
-/// 7.8). Some servers only look for `h2c` anywhere in the value.
+/// Whether an `Upgrade` protocol may be forwarded: it must not carry HTTP. A protocol is a name
+/// with an optional version (RFC 9110, section 7.8). Some servers only look for `h2c` anywhere in
+/// the value.
 fn may_pass(protocol: &[u8]) -> bool {
     let Ok(protocol) = str::from_utf8(protocol).map(str::to_ascii_lowercase) else {
         return false;

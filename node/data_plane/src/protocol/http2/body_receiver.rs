@@ -1,8 +1,9 @@
 //! Receives the bodies of an HTTP/2 connection.
 //!
-//! A reader takes data directly from the codec. While it does not read, the connection collects the data that arrives for it and joins
-//! small frames. Otherwise the codec would keep a record for each frame, and close the whole connection if there are too many. A stream's
-//! window bounds how much data can wait.
+//! A reader takes data directly from the codec. While it does not read, the connection collects the
+//! data that arrives for it and joins small frames. Otherwise the codec would keep a record for
+//! each frame, and close the whole connection if there are too many. A stream's window bounds how
+//! much data can wait.
 
 use bytes::{Bytes, BytesMut};
 use cluster::{World, lock};
@@ -20,11 +21,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Buffered pieces of an HTTP/2 body below this size, in bytes, are joined; larger ones are kept as they are.
+/// Buffered pieces of an HTTP/2 body below this size, in bytes, are joined; larger ones are kept as
+/// they are.
 const JOINED_MAX: usize = 4 * 1024;
 
-/// If an HTTP/2 stream uses up its flow-control window in less than this time, the window may be what limits its speed. If the round trip
-/// is longer, a larger window would hardly help.
+/// If an HTTP/2 stream uses up its flow-control window in less than this time, the window may be
+/// what limits its speed. If the round trip is longer, a larger window would hardly help.
 const WINDOW_SOON: Duration = Duration::from_secs(1);
 
 /// The receiving state that all bodies of an HTTP/2 connection share.
@@ -33,7 +35,8 @@ pub(crate) struct BodyReceiver {
     open: Mutex<Vec<Weak<BodyStream>>>,
     /// The flow-control window of a stream, in bytes.
     window: AtomicU32,
-    /// Whether a stream may have been limited by its window since the last call of `take_window_limited`.
+    /// Whether a stream may have been limited by its window since the last call of
+    /// `take_window_limited`.
     window_limited: AtomicBool,
 }
 
@@ -70,7 +73,8 @@ impl BodyReceiver {
         ReceivedBody(stream)
     }
 
-    /// Collects data for streams that are not being read. The connection calls this after it has read frames.
+    /// Collects data for streams that are not being read. The connection calls this after it has
+    /// read frames.
     pub(crate) fn buffer_received(&self) {
         lock(&self.open).retain(|stream| match stream.upgrade() {
             Some(stream) => lock(&stream.state).collect(),
@@ -119,8 +123,8 @@ enum BodyEnd {
 }
 
 impl BodyStreamState {
-    /// Moves the body data that the HTTP/2 codec holds into this stream's buffer, unless the body's reader is waiting for it. Returns
-    /// whether more may arrive.
+    /// Moves the body data that the HTTP/2 codec holds into this stream's buffer, unless the body's
+    /// reader is waiting for it. Returns whether more may arrive.
     fn collect(&mut self) -> bool {
         if self.awaited || self.end.is_some() {
             return self.end.is_none();
@@ -212,7 +216,8 @@ impl BodyStreamState {
     }
 }
 
-/// The unread data of an HTTP/2 body in the order of arrival, with small pieces joined into one buffer.
+/// The unread data of an HTTP/2 body in the order of arrival, with small pieces joined into one
+/// buffer.
 #[derive(Default)]
 struct BufferedData {
     pieces: VecDeque<Bytes>,
@@ -244,11 +249,13 @@ impl BufferedData {
     }
 }
 
-/// A body that is being received. If it is dropped before its end, the other side is told to stop sending.
+/// A body that is being received. If it is dropped before its end, the other side is told to stop
+/// sending.
 pub struct ReceivedBody(Arc<BodyStream>);
 
 impl ReceivedBody {
-    /// Takes a small body with a declared length, if it has arrived in one frame and has no trailers.
+    /// Takes a small body with a declared length, if it has arrived in one frame and has no
+    /// trailers.
     #[inline(never)]
     pub(crate) fn take_arrived(&self) -> Option<Bytes> {
         let mut state = lock(&self.0.state);
@@ -270,7 +277,8 @@ impl ReceivedBody {
         None
     }
 
-    /// Returns a second reader for the same body, which can read the rest after this one is dropped.
+    /// Returns a second reader for the same body, which can read the rest after this one is
+    /// dropped.
     pub(crate) fn second_reader(&self) -> Self {
         Self(self.0.clone())
     }

@@ -10,8 +10,8 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-/// Body pieces up to this size, in bytes, are sent even while the node is out of memory, so that its error responses and streamed events
-/// still get through.
+/// Body pieces up to this size, in bytes, are sent even while the node is out of memory, so that
+/// its error responses and streamed events still get through.
 const SMALL_PIECE: usize = 8 * 1024;
 
 /// A piece of a body that waits for the other side's window.
@@ -20,13 +20,14 @@ struct WaitingPiece {
     is_last: bool,
 }
 
-/// Sends a body as fast as the other side's windows allow. The next piece is read from the body only after the last one is sent.
+/// Sends a body as fast as the other side's windows allow. The next piece is read from the body
+/// only after the last one is sent.
 pub(crate) struct BodySender<B> {
     body: B,
     stream: SendStream<Bytes>,
     piece: Option<WaitingPiece>,
-    /// The largest final piece of a body, in bytes, that is passed to the codec without waiting for the flow-control window. The codec then
-    /// waits for the window itself.
+    /// The largest final piece of a body, in bytes, that is passed to the codec without waiting for
+    /// the flow-control window. The codec then waits for the window itself.
     last_piece_max: usize,
 }
 
@@ -63,7 +64,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
         }
     }
 
-    /// Creates the sender of a response body, for a connection that detects stalled streams by itself.
+    /// Creates the sender of a response body, for a connection that detects stalled streams by
+    /// itself.
     pub(crate) fn for_response(body: B, stream: SendStream<Bytes>) -> Self {
         Self {
             last_piece_max: SMALL_PIECE,
@@ -71,8 +73,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
         }
     }
 
-    /// Resets the HTTP/2 stream if body data is blocked by flow control and `is_over` says that the body's time is up. Returns whether it
-    /// was reset.
+    /// Resets the HTTP/2 stream if body data is blocked by flow control and `is_over` says that the
+    /// body's time is up. Returns whether it was reset.
     pub(crate) fn reset_if_waiting(&mut self, is_over: impl FnOnce(&mut B) -> bool) -> bool {
         let resets = self.piece.is_some() && is_over(&mut self.body);
         if resets {
@@ -104,7 +106,8 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                 if data.is_empty() {
                     return Poll::Ready(Ok(true));
                 }
-                // Only one byte is reserved: capacity that this stream holds without using it is not available to others.
+                // Only one byte is reserved: capacity that this stream holds without using it is
+                // not available to others.
                 self.stream.reserve_capacity(1);
                 self.piece = Some(WaitingPiece {
                     data,
@@ -133,8 +136,9 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends the body on its HTTP/2 stream. If `is_out_of_memory`, a piece larger than `SMALL_PIECE` resets the stream instead, because the
-    /// codec would keep it in memory until the other side reads.
+    /// Sends the body on its HTTP/2 stream. If `is_out_of_memory`, a piece larger than
+    /// `SMALL_PIECE` resets the stream instead, because the codec would keep it in memory until the
+    /// other side reads.
     pub(crate) fn poll_send(
         &mut self,
         cx: &mut Context<'_>,

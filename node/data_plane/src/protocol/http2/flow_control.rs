@@ -1,8 +1,9 @@
 //! Flow-control windows: how much the other side of a connection may send before it has to wait.
 //!
-//! In one round trip, a sender can send at most one window, so a small window makes a connection with a long round trip slow. Large windows
-//! for all streams would allow slow readers to fill the node's memory. So windows start small and double for as long as a stream uses up a
-//! whole one within a second. The total growth of all windows of a node is bounded.
+//! In one round trip, a sender can send at most one window, so a small window makes a connection
+//! with a long round trip slow. Large windows for all streams would allow slow readers to fill the
+//! node's memory. So windows start small and double for as long as a stream uses up a whole one
+//! within a second. The total growth of all windows of a node is bounded.
 
 use std::sync::{
     Arc,
@@ -23,13 +24,15 @@ pub struct WindowBudget {
 }
 
 impl WindowBudget {
-    /// Stops or resumes the growth of all HTTP/2 flow-control windows. It is stopped on a node that is short of memory.
+    /// Stops or resumes the growth of all HTTP/2 flow-control windows. It is stopped on a node that
+    /// is short of memory.
     pub(crate) fn set_frozen(&self, is_frozen: bool) {
         self.is_frozen.store(is_frozen, Relaxed);
     }
 
-    /// Records whether the node is out of memory. If it is, HTTP/2 connections are read only slowly, even within the flow-control windows
-    /// already granted; see [`ReadBrake`](super::ReadBrake).
+    /// Records whether the node is out of memory. If it is, HTTP/2 connections are read only
+    /// slowly, even within the flow-control windows already granted; see
+    /// [`ReadBrake`](super::ReadBrake).
     pub(crate) fn set_out_of_memory(&self, is_out_of_memory: bool) {
         self.is_out_of_memory.store(is_out_of_memory, Relaxed);
     }
@@ -39,7 +42,8 @@ impl WindowBudget {
     }
 }
 
-/// The flow-control window sizes of one HTTP/2 connection. Dropping this returns their growth to the node's `WindowBudget`.
+/// The flow-control window sizes of one HTTP/2 connection. Dropping this returns their growth to
+/// the node's `WindowBudget`.
 pub(crate) struct FlowControlWindows {
     pub(crate) stream: u32,
     pub(crate) connection: u32,
@@ -57,8 +61,8 @@ impl FlowControlWindows {
         }
     }
 
-    /// Doubles the window of each stream, and makes the connection's window large enough for `streams` of them. Returns false if nothing
-    /// has changed.
+    /// Doubles the window of each stream, and makes the connection's window large enough for
+    /// `streams` of them. Returns false if nothing has changed.
     pub(crate) fn grow(&mut self, streams: u32) -> bool {
         let stream = self.stream.saturating_mul(2);
         let connection = self.connection.max(stream.saturating_mul(streams.max(1)));

@@ -1,5 +1,5 @@
-//! Parses HTTP/2 frame headers independently of the codec, to observe frames that the codec does not report. The input may be split at any
-//! byte.
+//! Parses HTTP/2 frame headers independently of the codec, to observe frames that the codec does
+//! not report. The input may be split at any byte.
 
 pub(crate) const HEADER: usize = 9;
 
@@ -50,7 +50,8 @@ pub(crate) struct FrameReader {
     /// The beginning of an incomplete frame header.
     header: [u8; HEADER],
     known: usize,
-    /// The number of payload bytes of the current HTTP/2 frame that are left before the next frame header.
+    /// The number of payload bytes of the current HTTP/2 frame that are left before the next frame
+    /// header.
     skip: u32,
 }
 
@@ -73,7 +74,8 @@ impl FrameReader {
         self.known == 0 && self.skip == 0
     }
 
-    /// Returns the next complete HTTP/2 frame header and the bytes after it, or `None` once all of `bytes` is processed.
+    /// Returns the next complete HTTP/2 frame header and the bytes after it, or `None` once all of
+    /// `bytes` is processed.
     #[inline]
     pub(crate) fn next<'a>(&mut self, bytes: &'a [u8]) -> Option<(FrameHeader, &'a [u8])> {
         let skipped = (self.skip as usize).min(bytes.len());

@@ -1,7 +1,8 @@
 //! Joins the frames of several streams into one write.
 //!
-//! The codec writes and flushes after each DATA frame, which costs a system call and a TLS record for each small response. This module
-//! defers those flushes until the current poll of the codec has returned.
+//! The codec writes and flushes after each DATA frame, which costs a system call and a TLS record
+//! for each small response. This module defers those flushes until the current poll of the codec
+//! has returned.
 
 use cluster::{BoxStream, lock};
 use std::{
@@ -15,11 +16,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The most bytes that are buffered for one write. They take memory only until they are sent.
 const GATHERED_MAX: usize = 32 * 1024;
 
-/// The largest write of the HTTP/2 codec, in bytes, that is buffered to be sent together with others.
+/// The largest write of the HTTP/2 codec, in bytes, that is buffered to be sent together with
+/// others.
 const PIECE_MAX: usize = 8 * 1024;
 
-/// A stream that buffers the HTTP/2 codec's small writes. The codec has one clone, and whatever polls the codec has another for
-/// [`GatheredWrites::poll_send`]. Both are in the same task.
+/// A stream that buffers the HTTP/2 codec's small writes. The codec has one clone, and whatever
+/// polls the codec has another for [`GatheredWrites::poll_send`]. Both are in the same task.
 #[derive(Clone)]
 pub(crate) struct GatheredWrites(Arc<Mutex<Gathered>>);
 
@@ -29,7 +31,8 @@ struct Gathered {
     written: usize,
     /// Whether `io` was written to since its last flush.
     is_unflushed: bool,
-    /// Whether a write to `io` has blocked. No writes are buffered then, so that the HTTP/2 codec notices a caller that does not read.
+    /// Whether a write to `io` has blocked. No writes are buffered then, so that the HTTP/2 codec
+    /// notices a caller that does not read.
     is_blocked: bool,
 }
 

@@ -1,7 +1,8 @@
 //! Slows down reading from an endpoint while the node is out of memory.
 //!
-//! A flow-control window cannot be revoked once it is granted, and the codec buffers all data that arrives within it, even for callers that
-//! are not reading. Reading does not stop altogether, so that small responses and health check responses still arrive.
+//! A flow-control window cannot be revoked once it is granted, and the codec buffers all data that
+//! arrives within it, even for callers that are not reading. Reading does not stop altogether, so
+//! that small responses and health check responses still arrive.
 
 use super::WindowBudget;
 use std::{

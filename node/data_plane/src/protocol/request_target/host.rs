@@ -14,15 +14,17 @@ const LENGTH_MAX: usize = 255;
 /// A host in normal form, as routes and certificates are matched.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestHost<'a> {
-    /// The host name in lower case, without a trailing dot. An IPv6 address is in brackets and in its shortest form.
+    /// The host name in lower case, without a trailing dot. An IPv6 address is in brackets and in
+    /// its shortest form.
     pub name: Cow<'a, str>,
     pub port: Option<u16>,
 }
 
-/// Parses the value of `Host` or the authority of a URI. Allocates only if the name is not in normal form.
+/// Parses the value of `Host` or the authority of a URI. Allocates only if the name is not in
+/// normal form.
 ///
-/// It is stricter than RFC 3986: a name consists of letters, digits, hyphens, underscores and dots, has no empty label, and ends in a label
-/// of digits only if it is an IPv4 address.
+/// It is stricter than RFC 3986: a name consists of letters, digits, hyphens, underscores and dots,
+/// has no empty label, and ends in a label of digits only if it is an IPv4 address.
 pub fn parse_host(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     if raw.contains('@') {
         return Err(TargetError::Userinfo);
@@ -59,7 +61,8 @@ pub fn parse_host(raw: &str) -> Result<RequestHost<'_>, TargetError> {
 /// The length of a host's name, and its port.
 type NormalHost = (usize, Option<u16>);
 
-/// Fast path for a host that is already in normal form: returns the length of its name and its port. After `None`, use [`parse_host`].
+/// Fast path for a host that is already in normal form: returns the length of its name and its
+/// port. After `None`, use [`parse_host`].
 pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<NormalHost> {
     // Most requests ask for the host of the one before, and comparing costs a tenth of scanning.
     thread_local!(
@@ -76,7 +79,8 @@ pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<NormalHost> {
 }
 
 fn scan(raw: &[u8]) -> Option<NormalHost> {
-    // `number` is the value of a label of digits, and more than an octet for one that cannot be a part of an address.
+    // `number` is the value of a label of digits, and more than an octet for one that cannot be a
+    // part of an address.
     const NO_OCTET: u32 = 256;
     let (mut length, mut label, mut number, mut is_digits, mut octets, mut labels) =
         (0, 0, 0, true, 0, 1);

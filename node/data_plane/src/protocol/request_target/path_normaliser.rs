@@ -12,7 +12,8 @@ pub(super) enum PathByte {
     Slash,
     Semicolon,
     Percent,
-    /// A byte that is not valid in a URI, but is often sent and has no special meaning. It is percent-encoded.
+    /// A byte that is not valid in a URI, but is often sent and has no special meaning. It is
+    /// percent-encoded.
     Foreign,
     Control,
     Backslash,
@@ -42,7 +43,8 @@ pub(super) static PATH_BYTES: [PathByte; 256] = {
     table
 };
 
-/// Checks that a path is in normal form and has no escape. If so, returns whether it contains a semicolon; otherwise `None`.
+/// Checks that a path is in normal form and has no escape. If so, returns whether it contains a
+/// semicolon; otherwise `None`.
 pub(super) fn scan_normal(path: &[u8]) -> Option<bool> {
     if path.first() != Some(&b'/') {
         return None;
@@ -124,14 +126,16 @@ pub(super) fn normalise_path(
     out.end()
 }
 
-/// The state while a request path is rewritten into normal form: the output so far, and what the path was found to contain.
+/// The state while a request path is rewritten into normal form: the output so far, and what the
+/// path was found to contain.
 struct PathNormaliser {
     text: String,
     dots: DotSegments,
     slashes: RepeatedSlashes,
     /// The start of the last segment in `text`, after its slash.
     segment: usize,
-    /// Whether the current path segment contains something that an endpoint may take for a delimiter, such as `;` or an escaped slash.
+    /// Whether the current path segment contains something that an endpoint may take for a
+    /// delimiter, such as `;` or an escaped slash.
     divided: bool,
     /// Whether the last path segment was `.` or `..`, so that the slash after it is dropped, too.
     resolved: bool,
@@ -141,7 +145,8 @@ struct PathNormaliser {
     escaped_percent: bool,
     /// Whether an escaped byte may begin an overlong UTF-8 sequence.
     overlong: bool,
-    /// Whether the path percent-encodes a character that a segment may contain as it is, such as `%3A` for `:`.
+    /// Whether the path percent-encodes a character that a segment may contain as it is, such as
+    /// `%3A` for `:`.
     escaped_needlessly: bool,
 }
 
@@ -169,8 +174,8 @@ impl PathNormaliser {
         self.text.push(char::from(byte));
     }
 
-    /// Appends a byte percent-encoded. Bytes that are not UTF-8 are escaped, too: their encoding is the endpoint's choice (RFC 3986,
-    /// section 2.5).
+    /// Appends a byte percent-encoded. Bytes that are not UTF-8 are escaped, too: their encoding is
+    /// the endpoint's choice (RFC 3986, section 2.5).
     fn escape(&mut self, byte: u8) {
         self.overlong |= matches!(byte, 0xc0 | 0xc1 | 0xe0 | 0xf0);
         push_escape(&mut self.text, byte);
@@ -259,8 +264,9 @@ impl PathNormaliser {
     }
 }
 
-/// Characters that a path segment may contain unescaped (RFC 3986, section 3.3), beside the unreserved ones. The semicolon is left out,
-/// because each route's settings say how it is treated. Most endpoints treat `%3A` and `:` alike, and some do not.
+/// Characters that a path segment may contain unescaped (RFC 3986, section 3.3), beside the
+/// unreserved ones. The semicolon is left out, because each route's settings say how it is treated.
+/// Most endpoints treat `%3A` and `:` alike, and some do not.
 pub(super) const NEEDLESSLY_ESCAPED: &[u8] = b":@!$&'()*+,=";
 
 fn unescaped(normal: &str) -> String {
@@ -282,7 +288,8 @@ fn unescaped(normal: &str) -> String {
     text
 }
 
-/// Whether an endpoint that unescapes a path before splitting it, or drops what follows a semicolon, would find a dot segment.
+/// Whether an endpoint that unescapes a path before splitting it, or drops what follows a
+/// semicolon, would find a dot segment.
 fn hides_dots(segment: &str) -> bool {
     let pieces = segment.split(';').flat_map(|piece| piece.split("%3B"));
     pieces
@@ -291,8 +298,9 @@ fn hides_dots(segment: &str) -> bool {
         .any(|piece| matches!(piece, "." | ".."))
 }
 
-/// Whether the path has a double escape, such as `%252F`, of a reserved character, a dot, a backslash or a percent sign. The route decides
-/// whether to allow that. One of a control character or a dot segment is an error, because those are never escaped twice by mistake.
+/// Whether the path has a double escape, such as `%252F`, of a reserved character, a dot, a
+/// backslash or a percent sign. The route decides whether to allow that. One of a control character
+/// or a dot segment is an error, because those are never escaped twice by mistake.
 pub(super) fn hides_reserved(path: &str) -> Result<bool, TargetError> {
     let twice = |five: &[u8]| five.strip_prefix(b"%25").and_then(escaped_byte);
     let mut reserved = false;
@@ -314,8 +322,9 @@ pub(super) fn hides_reserved(path: &str) -> Result<bool, TargetError> {
     Ok(reserved)
 }
 
-/// Whether the path contains an overlong UTF-8 form of a dot, a slash, a backslash or a control character. Careless decoders take it for
-/// the character itself (RFC 3629, section 10). In other encodings these byte sequences are rare.
+/// Whether the path contains an overlong UTF-8 form of a dot, a slash, a backslash or a control
+/// character. Careless decoders take it for the character itself (RFC 3629, section 10). In other
+/// encodings these byte sequences are rare.
 pub(super) fn hides_overlong(path: &str) -> bool {
     let mut pieces = path.split('%');
     let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();

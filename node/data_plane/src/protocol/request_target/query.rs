@@ -1,4 +1,5 @@
-//! Escapes a query for strict endpoints, and removes and sets parameters. Everything else in the query stays byte for byte.
+//! Escapes a query for strict endpoints, and removes and sets parameters. Everything else in the
+//! query stays byte for byte.
 
 use super::path_normaliser::push_escape;
 use bytes::Bytes;
@@ -6,8 +7,9 @@ use config::percent::decode_form;
 use http::uri::{InvalidUri, PathAndQuery};
 use std::{borrow::Cow, sync::Arc};
 
-/// Escapes what a URI may not contain (RFC 3986, section 3.4), because some endpoints refuse it. A percent sign stays, whatever follows it,
-/// so that the endpoint reads the same value as without a gateway.
+/// Escapes what a URI may not contain (RFC 3986, section 3.4), because some endpoints refuse it. A
+/// percent sign stays, whatever follows it, so that the endpoint reads the same value as without a
+/// gateway.
 ///
 /// A query without such characters takes one scan and no allocation.
 pub fn escape_query(raw: &str) -> Cow<'_, str> {
@@ -27,7 +29,8 @@ pub fn escape_query(raw: &str) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
-/// The characters that a query may contain: unreserved ones, sub-delimiters, `:@/?`, and the percent sign.
+/// The characters that a query may contain: unreserved ones, sub-delimiters, `:@/?`, and the
+/// percent sign.
 static ALLOWED: [bool; 256] = {
     let mut table = [false; 256];
     let mut at = 0;
@@ -57,7 +60,8 @@ static ALLOWED: [bool; 256] = {
     table
 };
 
-/// The target of a request as the caller sent it, if that is not a valid URI. The request then holds an escaped one.
+/// The target of a request as the caller sent it, if that is not a valid URI. The request then
+/// holds an escaped one.
 #[derive(Clone, Debug)]
 pub struct RawTarget(pub Bytes);
 
@@ -104,7 +108,8 @@ pub(crate) fn unescape(value: &str) -> Vec<u8> {
 
 /// Removes the parameters named in `remove` or `set`, then appends those of `set`.
 ///
-/// Names are compared unescaped, and `+` counts as a space, so that no spelling of a removed parameter is left.
+/// Names are compared unescaped, and `+` counts as a space, so that no spelling of a removed
+/// parameter is left.
 pub fn edit_query(query: &str, remove: &[Arc<str>], set: &[(Arc<str>, Arc<str>)]) -> String {
     filter_query(
         query,
@@ -156,7 +161,8 @@ pub fn filter_query(
     edited
 }
 
-/// Returns a path and query for display to operators, with the values of the parameters in `names` hidden.
+/// Returns a path and query for display to operators, with the values of the parameters in `names`
+/// hidden.
 pub fn mask_parameters(target: &str, names: &[Arc<str>]) -> String {
     let Some((path, query)) = target.split_once('?') else {
         return target.to_string();
@@ -182,7 +188,8 @@ fn spells(raw: &str, plain: &str) -> bool {
     config::is_named(|| decode_form(raw), plain)
 }
 
-/// Appends `text` with everything but unreserved characters escaped, so that it cannot end its parameter or begin another.
+/// Appends `text` with everything but unreserved characters escaped, so that it cannot end its
+/// parameter or begin another.
 pub(crate) fn push_encoded(query: &mut String, text: &str) {
     for byte in text.bytes() {
         match byte {

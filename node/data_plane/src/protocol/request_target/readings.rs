@@ -1,8 +1,9 @@
-//! Lists the ways in which an endpoint may interpret a path that is forwarded without normalisation.
+//! Lists the ways in which an endpoint may interpret a path that is forwarded without
+//! normalisation.
 //!
-//! Servers decode, truncate and resolve paths in different orders, and a request may pass through several servers. So each transformation
-//! is applied to the results of all others, until no new path appears. All results use the percent-encoding that routes match against: see
-//! [`respelled`].
+//! Servers decode, truncate and resolve paths in different orders, and a request may pass through
+//! several servers. So each transformation is applied to the results of all others, until no new
+//! path appears. All results use the percent-encoding that routes match against: see [`respelled`].
 
 use super::{
     NormalPath, TargetError,
@@ -18,7 +19,8 @@ const READINGS_MAX: usize = 256;
 /// The limit on the total size of all interpretations of one request path, in bytes.
 const BYTES_MAX: usize = 512 << 10;
 
-/// The transformations that servers may apply to a path, such as decoding escapes or merging slashes. Each returns `None` for no change.
+/// The transformations that servers may apply to a path, such as decoding escapes or merging
+/// slashes. Each returns `None` for no change.
 const STEPS: [fn(&str) -> Option<String>; 15] = [
     |path| decoded(path, is_unreserved),
     |path| decoded(path, |byte| byte == b'/'),
@@ -64,15 +66,16 @@ const STEPS: [fn(&str) -> Option<String>; 15] = [
 
 #[derive(Debug)]
 pub(crate) struct PathReadings {
-    /// All ways in which endpoints may interpret the request path. The first is the path without any transformation. Each begins with a
-    /// slash.
+    /// All ways in which endpoints may interpret the request path. The first is the path without
+    /// any transformation. Each begins with a slash.
     pub(crate) all: Vec<String>,
     /// Whether a `..` in any interpretation of the request path leads above the root.
     pub(crate) leaves_root: bool,
 }
 
 impl PathReadings {
-    /// Lists the ways in which endpoints may read a path. Returns `None` if they exceed `READINGS_MAX` or `BYTES_MAX`.
+    /// Lists the ways in which endpoints may read a path. Returns `None` if they exceed
+    /// `READINGS_MAX` or `BYTES_MAX`.
     pub(crate) fn of(path: &str) -> Option<Self> {
         let mut all = vec![respelled(path)];
         let mut bytes = 0;
@@ -98,10 +101,11 @@ impl PathReadings {
     }
 }
 
-/// The prefix of a request path that stays the same however an endpoint decodes or normalises the path. It is computed without listing all
-/// those interpretations.
+/// The prefix of a request path that stays the same however an endpoint decodes or normalises the
+/// path. It is computed without listing all those interpretations.
 pub(crate) struct StableStart {
-    /// The prefix that all interpretations of the request path share: whole segments, without a trailing slash.
+    /// The prefix that all interpretations of the request path share: whole segments, without a
+    /// trailing slash.
     pub(crate) prefix: String,
     /// Whether an endpoint may find a `..` segment in the path, depending on how it decodes it.
     pub(crate) may_climb: bool,
@@ -132,8 +136,8 @@ impl StableStart {
     }
 }
 
-/// Normalises a path, even one that [`normalise`](super::normalise) refuses as ambiguous. The result's flags describe the whole path,
-/// including segments that a `..` removes.
+/// Normalises a path, even one that [`normalise`](super::normalise) refuses as ambiguous. The
+/// result's flags describe the whole path, including segments that a `..` removes.
 pub(crate) fn normalise_leniently(path: &str) -> Result<NormalPath<'static>, TargetError> {
     if !path.starts_with('/') {
         return Err(TargetError::Relative);
@@ -169,8 +173,9 @@ pub(crate) fn merge_slashes(path: &[u8]) -> Vec<u8> {
     merged
 }
 
-/// Rewrites a path's escapes to one spelling, as routes see it: escapes are in upper case, characters such as `:` and `@` are not escaped,
-/// and bytes that a URI may not contain are. Backslashes, and percent signs that begin no escape, stay.
+/// Rewrites a path's escapes to one spelling, as routes see it: escapes are in upper case,
+/// characters such as `:` and `@` are not escaped, and bytes that a URI may not contain are.
+/// Backslashes, and percent signs that begin no escape, stay.
 fn respelled(path: &str) -> String {
     let mut text = String::with_capacity(path.len());
     let mut rest = path.as_bytes();
@@ -237,13 +242,15 @@ fn without_controls(path: &str) -> Option<String> {
     replace_escapes(path, |byte| byte.is_ascii_control(), |_| None)
 }
 
-/// Rewrites escapes such as `%u002E` to `%2E`, as IIS reads them. Returns `None` if the path has none.
+/// Rewrites escapes such as `%u002E` to `%2E`, as IIS reads them. Returns `None` if the path has
+/// none.
 fn with_short_escapes(path: &str) -> Option<String> {
     (path.contains("%u00") || path.contains("%U00"))
         .then(|| respelled(&path.replace("%u00", "%").replace("%U00", "%")))
 }
 
-/// Removes what follows a semicolon in each segment, as servlet containers do. Returns `None` if there is no semicolon.
+/// Removes what follows a semicolon in each segment, as servlet containers do. Returns `None` if
+/// there is no semicolon.
 fn without_parameters(path: &str) -> Option<String> {
     let names = || {
         path.split('/')

@@ -1,7 +1,8 @@
 //! TLS certificates from Kubernetes objects, selected by the host that each object names.
 //!
-//! An exact host wins, then the longest wildcard, which matches any number of labels, then the entry for all hosts. An expired certificate
-//! is still presented, so that the tenant's callers can see why their handshake fails.
+//! An exact host wins, then the longest wildcard, which matches any number of labels, then the
+//! entry for all hosts. An expired certificate is still presented, so that the tenant's callers can
+//! see why their handshake fails.
 
 use super::{ReadFile, certificates::ServerCertificate, pem};
 use config::{HostCertificates, HostPattern};
@@ -10,14 +11,16 @@ use std::{collections::HashMap, path::PathBuf, sync::Arc};
 
 #[derive(Debug)]
 pub(super) struct CertificatesByHost {
-    /// The certificates by host. A wildcard begins with `*`, and the empty string stands for all hosts.
+    /// The certificates by host. A wildcard begins with `*`, and the empty string stands for all
+    /// hosts.
     hosts: HashMap<String, Vec<Arc<ServerCertificate>>>,
     pub(super) by_file: HashMap<PathBuf, Arc<ServerCertificate>>,
     share_connections: bool,
 }
 
 impl CertificatesByHost {
-    /// Loads the certificates of Kubernetes objects, reusing those in `previous`. All were checked when their Secrets were fetched.
+    /// Loads the certificates of Kubernetes objects, reusing those in `previous`. All were checked
+    /// when their Secrets were fetched.
     pub(super) fn load(
         wanted: &HostCertificates,
         previous: Option<&Self>,
@@ -61,7 +64,8 @@ impl CertificatesByHost {
         loaded
     }
 
-    /// Returns the best matching host pattern for `name`, which is in lower case, and its certificates.
+    /// Returns the best matching host pattern for `name`, which is in lower case, and its
+    /// certificates.
     fn entry(&self, name: &str) -> Option<(&String, &Vec<Arc<ServerCertificate>>)> {
         let mut wildcards = name
             .match_indices('.')
@@ -73,7 +77,8 @@ impl CertificatesByHost {
             .or_else(|| self.hosts.get_key_value(""))
     }
 
-    /// Chooses the certificate for a TLS handshake. The outer option is `None` if no Kubernetes object names the host.
+    /// Chooses the certificate for a TLS handshake. The outer option is `None` if no Kubernetes
+    /// object names the host.
     pub(super) fn resolve(&self, hello: &ClientHello<'_>) -> Option<Option<Arc<CertifiedKey>>> {
         let name = hello.server_name().unwrap_or_default();
         let (_, certificates) = self.entry(name)?;
@@ -94,8 +99,8 @@ impl CertificatesByHost {
         )
     }
 
-    /// Whether a request for `host` may use a TLS connection that was opened for the server name `sni`. `None` if no Kubernetes object
-    /// names `sni`.
+    /// Whether a request for `host` may use a TLS connection that was opened for the server name
+    /// `sni`. `None` if no Kubernetes object names `sni`.
     pub(super) fn covers(&self, sni: &str, host: &str) -> Option<bool> {
         let (own, _) = self.entry(sni)?;
         Some(self.share_connections || self.entry(host).is_none_or(|(other, _)| other == own))

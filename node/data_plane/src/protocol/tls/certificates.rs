@@ -1,9 +1,11 @@
 //! Chooses the certificate of a connection by the server name that the caller sends.
 //!
-//! An exact name takes precedence over a wildcard, which matches one label (RFC 9525 6.3). If several certificates have the name, for
-//! instance with RSA and ECDSA keys, the caller gets the first whose signatures it supports. A caller that sends no name or an unknown name
-//! gets the listener's first certificate, unless `strict_sni` is set. An ACME certificate takes precedence over certificate files for its
-//! own name, and is used for unknown names only if there are no files.
+//! An exact name takes precedence over a wildcard, which matches one label (RFC 9525 6.3). If
+//! several certificates have the name, for instance with RSA and ECDSA keys, the caller gets the
+//! first whose signatures it supports. A caller that sends no name or an unknown name gets the
+//! listener's first certificate, unless `strict_sni` is set. An ACME certificate takes precedence
+//! over certificate files for its own name, and is used for unknown names only if there are no
+//! files.
 
 use super::{
     IssuedCertificates, ReadFile, TlsError, address, by_host::CertificatesByHost,
@@ -25,12 +27,13 @@ use std::{
     time::SystemTime,
 };
 
-/// A listener's certificates from files, indexed by name, and its ACME names. There is at least one of either, unless Kubernetes objects
-/// provide certificates.
+/// A listener's certificates from files, indexed by name, and its ACME names. There is at least one
+/// of either, unless Kubernetes objects provide certificates.
 #[derive(Debug)]
 pub(super) struct ServerCertificates {
     certificates: Vec<ServerCertificate>,
-    /// For each exact DNS name, the indices in `certificates` of those that have the name, in order.
+    /// For each exact DNS name, the indices in `certificates` of those that have the name, in
+    /// order.
     exact: HashMap<String, Vec<usize>>,
     /// Positions of wildcard certificates in `certificates`, by the name after `*.`.
     wildcard: HashMap<String, Vec<usize>>,
@@ -38,7 +41,8 @@ pub(super) struct ServerCertificates {
     strict_sni: bool,
     /// The certificates issued by ACME. Set when the listener begins to serve.
     pub(super) issued: OnceLock<Arc<IssuedCertificates>>,
-    /// The certificates of Kubernetes objects. They rank after the node's own for the exact name, and before its wildcards.
+    /// The certificates of Kubernetes objects. They rank after the node's own for the exact name,
+    /// and before its wildcards.
     by_host: Option<CertificatesByHost>,
 }
 
@@ -187,7 +191,8 @@ impl ServerCertificates {
         (!is_own).then_some(by_host)
     }
 
-    /// Returns the ACME certificate for a name, or `None` if the name is not in `acme` or has no certificate yet.
+    /// Returns the ACME certificate for a name, or `None` if the name is not in `acme` or has no
+    /// certificate yet.
     fn issued_for(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         let name = self.acme_names.iter().find(|known| ***known == *name)?;
         Some(self.issued.get()?.load().get(name)?.key.clone())

@@ -1,7 +1,8 @@
-//! Sorts the certificates of a file into the order that TLS requires: the leaf certificate, which matches the private key, comes first, and
-//! each certificate is followed by its issuer.
+//! Sorts the certificates of a file into the order that TLS requires: the leaf certificate, which
+//! matches the private key, comes first, and each certificate is followed by its issuer.
 //!
-//! Files come in any order; Azure Key Vault writes the root first. No signature is checked here: that is left to the other side.
+//! Files come in any order; Azure Key Vault writes the root first. No signature is checked here:
+//! that is left to the other side.
 
 use super::instant;
 use rustls::sign::SigningKey;
@@ -9,8 +10,9 @@ use rustls_pki_types::CertificateDer;
 use std::time::SystemTime;
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
 
-/// Orders a chain: the certificate of `key` first, then each one's issuer. Certificates that are no issuer along the way follow in the
-/// order of the file, because a caller may need one that is cross-signed. If none belongs to `key`, the first stays first.
+/// Orders a chain: the certificate of `key` first, then each one's issuer. Certificates that are no
+/// issuer along the way follow in the order of the file, because a caller may need one that is
+/// cross-signed. If none belongs to `key`, the first stays first.
 pub(crate) fn ordered_chain(
     chain: &[CertificateDer<'static>],
     key: &dyn SigningKey,
@@ -47,7 +49,8 @@ pub(crate) fn ordered_chain(
             .filter_map(|(at, (_, parsed))| Some((at, parsed.as_ref()?)));
         let issuers =
             issuers.filter(|(_, by)| issued.as_ref().is_some_and(|issued| has_issued(by, issued)));
-        // OpenSSL stops at a self-signed root, although a cross-signed copy may lead to one that it trusts.
+        // OpenSSL stops at a self-signed root, although a cross-signed copy may lead to one that it
+        // trusts.
         next = issuers
             .min_by_key(|(_, by)| (!is_valid(by, wall), has_issued(by, by)))
             .map(|(at, _)| at);
@@ -56,9 +59,11 @@ pub(crate) fn ordered_chain(
     ordered
 }
 
-/// Returns when the first certificate expires that callers need to verify the leaf of an ordered chain.
+/// Returns when the first certificate expires that callers need to verify the leaf of an ordered
+/// chain.
 ///
-/// Callers have their own copy of a root, so neither a self-signed certificate nor a cross-signed copy of a known root counts.
+/// Callers have their own copy of a root, so neither a self-signed certificate nor a cross-signed
+/// copy of a known root counts.
 pub(super) fn end_of_chain(chain: &[CertificateDer<'static>]) -> Option<SystemTime> {
     let mut rest: Vec<_> = chain
         .iter()
@@ -94,7 +99,8 @@ fn is_valid(certificate: &X509Certificate<'_>, wall: SystemTime) -> bool {
         .contains(&wall)
 }
 
-/// Whether `issuer` is the issuer of `issued`. CAs with the same name are told apart by their key ids, where certificates have them.
+/// Whether `issuer` is the issuer of `issued`. CAs with the same name are told apart by their key
+/// ids, where certificates have them.
 fn has_issued(issuer: &X509Certificate<'_>, issued: &X509Certificate<'_>) -> bool {
     let own = issuer
         .extensions()

@@ -8,8 +8,8 @@ pub enum TlsError {
         file: PathBuf,
         error: io::Error,
     },
-    /// A PEM block in the file cannot be decoded. The parser's error is left out, because it quotes the file and so may contain a private
-    /// key.
+    /// A PEM block in the file cannot be decoded. The parser's error is left out, because it quotes
+    /// the file and so may contain a private key.
     Pem {
         file: PathBuf,
     },
@@ -62,7 +62,8 @@ pub enum TlsError {
     /// No suite of TLS 1.2 in `ciphers` can be used with the key of this certificate.
     NoCipher {
         certificate: String,
-        /// The type of the certificate's key, `ECDSA` or `RSA`, as the names of cipher suites spell it.
+        /// The type of the certificate's key, `ECDSA` or `RSA`, as the names of cipher suites spell
+        /// it.
         kind: &'static str,
     },
     /// A listener with TLS lists no certificate.

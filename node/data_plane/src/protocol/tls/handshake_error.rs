@@ -1,4 +1,5 @@
-//! Describes why a TLS handshake with an endpoint or a caller failed, so that an operator knows what to change.
+//! Describes why a TLS handshake with an endpoint or a caller failed, so that an operator knows
+//! what to change.
 //!
 //! Texts that come from the other side are shortened, and control characters in them are escaped.
 
@@ -69,7 +70,8 @@ pub(crate) fn describe_caller_handshake_error(error: &io::Error) -> String {
     }
 }
 
-/// Names the part of TLS in which the caller is incompatible. rustls names the first extension that it misses, which is seldom the cause.
+/// Names the part of TLS in which the caller is incompatible. rustls names the first extension that
+/// it misses, which is seldom the cause.
 fn incompatible_part(why: &PeerIncompatible) -> String {
     use PeerIncompatible as Why;
     match why {
@@ -85,7 +87,8 @@ fn incompatible_part(why: &PeerIncompatible) -> String {
     }
 }
 
-/// Describes why a client certificate was refused, as a phrase that follows "the caller's certificate".
+/// Describes why a client certificate was refused, as a phrase that follows "the caller's
+/// certificate".
 fn describe_caller_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::ExpiredContext { not_after, .. } => {
@@ -158,7 +161,8 @@ fn describe_certificate_error(error: &CertificateError) -> String {
         CertificateError::UnknownIssuer => {
             "the issuer of the endpoint's certificate is not trusted; `tls.ca` names CAs".to_owned()
         }
-        // Issuers are found by name. An authority that was created again has the same name and another key.
+        // Issuers are found by name. An authority that was created again has the same name and
+        // another key.
         CertificateError::BadSignature => {
             "the endpoint's certificate is signed by another CA than the one of that name that is \
              trusted; `tls.ca` names CAs"

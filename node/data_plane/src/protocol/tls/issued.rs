@@ -1,4 +1,5 @@
-//! The certificates that a node has obtained through ACME. They change without a reload, so all listeners look them up in a shared store.
+//! The certificates that a node has obtained through ACME. They change without a reload, so all
+//! listeners look them up in a shared store.
 
 use super::{TlsError, instant, pem, provider};
 use arc_swap::ArcSwap;
@@ -16,13 +17,14 @@ pub struct IssuedCertificate {
     pub(super) key: Arc<CertifiedKey>,
     pub(crate) not_before: SystemTime,
     pub(crate) not_after: SystemTime,
-    /// The CA's key identifier and the serial number, by which the CA identifies the certificate (RFC 9773 4.1).
+    /// The CA's key identifier and the serial number, by which the CA identifies the certificate
+    /// (RFC 9773 4.1).
     pub(crate) id: Option<(String, String)>,
 }
 
 impl IssuedCertificate {
-    /// Checks that the first certificate of `chain` is for this name and this key. Its dates are not checked: a clock that is a little behind
-    /// must not refuse a new one.
+    /// Checks that the first certificate of `chain` is for this name and this key. Its dates are
+    /// not checked: a clock that is a little behind must not refuse a new one.
     pub(crate) fn new(name: &str, chain: &str, key: Vec<u8>) -> Result<Self, TlsError> {
         let file = Path::new(name);
         let unclear = || TlsError::Certificate {

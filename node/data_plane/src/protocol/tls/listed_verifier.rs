@@ -1,9 +1,10 @@
 //! Accepts an endpoint whose own certificate is listed in the `ca` file, even if it is self-signed.
 //!
-//! `openssl req -x509` creates a self-signed certificate that is marked as a CA certificate. webpki refuses it as a server certificate, and
-//! also refuses a listed certificate whose issuer is not in the file. curl, nginx and HAProxy accept both, and so does this verifier if the
-//! presented certificate equals the listed one byte for byte. Its dates, purpose and names are still checked, and the TLS handshake proves
-//! that the endpoint has the private key.
+//! `openssl req -x509` creates a self-signed certificate that is marked as a CA certificate. webpki
+//! refuses it as a server certificate, and also refuses a listed certificate whose issuer is not in
+//! the file. curl, nginx and HAProxy accept both, and so does this verifier if the presented
+//! certificate equals the listed one byte for byte. Its dates, purpose and names are still checked,
+//! and the TLS handshake proves that the endpoint has the private key.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -27,8 +28,8 @@ pub(super) struct ListedCertificateVerifier {
 }
 
 impl ListedCertificateVerifier {
-    /// Creates a verifier that accepts a server certificate if it is one of `certificates` or is signed by one of `roots`. Both come from
-    /// the same `ca` file.
+    /// Creates a verifier that accepts a server certificate if it is one of `certificates` or is
+    /// signed by one of `roots`. Both come from the same `ca` file.
     pub(super) fn new(
         certificates: Vec<CertificateDer<'static>>,
         roots: RootCertStore,
@@ -92,8 +93,8 @@ impl ServerCertVerifier for ListedCertificateVerifier {
     }
 }
 
-/// Whether a refused certificate is otherwise fit for a server: it failed only for being a CA certificate or for its issuer, is valid now,
-/// and allows server authentication.
+/// Whether a refused certificate is otherwise fit for a server: it failed only for being a CA
+/// certificate or for its issuer, is valid now, and allows server authentication.
 fn may_serve(certificate: &CertificateDer<'_>, refused: &CertificateError, now: UnixTime) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return false;
@@ -141,7 +142,8 @@ mod tests {
             .clone()
     }
 
-    /// Whether an endpoint called `name` with the certificate `shown` is accepted if the `ca` file has `listed`.
+    /// Whether an endpoint called `name` with the certificate `shown` is accepted if the `ca` file
+    /// has `listed`.
     fn is_accepted(
         listed: &CertificateDer<'static>,
         shown: &CertificateDer<'static>,

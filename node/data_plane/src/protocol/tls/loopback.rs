@@ -1,5 +1,5 @@
-//! TLS with a process on this machine, for health probes. The certificate cannot be checked, because it is for the public names and not for
-//! the loopback address.
+//! TLS with a process on this machine, for health probes. The certificate cannot be checked,
+//! because it is for the public names and not for the loopback address.
 
 use super::{H1, TlsError, UpstreamTls, provider};
 use rustls::{

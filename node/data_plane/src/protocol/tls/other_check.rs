@@ -1,5 +1,5 @@
-//! Verifies an endpoint's certificate against configured names instead of the server name, or skips verification. Only Kubernetes objects
-//! can configure this.
+//! Verifies an endpoint's certificate against configured names instead of the server name, or skips
+//! verification. Only Kubernetes objects can configure this.
 
 use config::CertificateCheck;
 use rustls::{

@@ -23,7 +23,8 @@ pub(super) struct LeafCertificate {
     pub(super) not_after: SystemTime,
 }
 
-/// Reads a certificate chain in any order and its private key, and checks that they belong together and are valid at the time `wall`.
+/// Reads a certificate chain in any order and its private key, and checks that they belong together
+/// and are valid at the time `wall`.
 pub(super) fn identity(
     certificate: &Path,
     key: &Path,
@@ -34,7 +35,8 @@ pub(super) fn identity(
     identity_at(certificate, key, provider, read, Some(wall))
 }
 
-/// Reads a certificate with its key and its expiry, for signatures outside TLS. Checking its dates is left to the verifier.
+/// Reads a certificate with its key and its expiry, for signatures outside TLS. Checking its dates
+/// is left to the verifier.
 pub(crate) fn certified_key(
     certificate: &Path,
     key: &Path,
@@ -44,7 +46,8 @@ pub(crate) fn certified_key(
         .map(|identity| (identity.key, identity.leaf.not_after))
 }
 
-/// Reads a certificate chain and its key, and checks that they match. The dates are checked only if `wall` is given.
+/// Reads a certificate chain and its key, and checks that they match. The dates are checked only if
+/// `wall` is given.
 pub(super) fn identity_at(
     certificate: &Path,
     key: &Path,
@@ -163,8 +166,9 @@ fn content(file: &Path, read: ReadFile<'_>) -> Result<Vec<u8>, TlsError> {
     Ok(plain_pem(&String::from_utf8_lossy(&content)).into_bytes())
 }
 
-/// Puts each `-----BEGIN` at the start of a line, because the PEM parser silently skips a block that begins elsewhere. Such blocks come
-/// from concatenating files that have a byte order mark or no final line break.
+/// Puts each `-----BEGIN` at the start of a line, because the PEM parser silently skips a block
+/// that begins elsewhere. Such blocks come from concatenating files that have a byte order mark or
+/// no final line break.
 pub(crate) fn plain_pem(text: &str) -> String {
     let lines = text.lines().map(|line| {
         line.replace('\u{feff}', "")

@@ -1,7 +1,7 @@
 //! The revocation lists for a listener's client certificates.
 //!
-//! A handshake checks the whole chain. A session does not resume once the lists have changed, and an open connection is checked again at
-//! its next request.
+//! A handshake checks the whole chain. A session does not resume once the lists have changed, and
+//! an open connection is checked again at its next request.
 
 use super::{ReadFile, ServerTls, TlsError, instant};
 use config::unix_time;
@@ -37,7 +37,8 @@ pub(crate) struct ClientChain {
     is_revoked: AtomicBool,
 }
 
-/// Reads the newest list of each CA. An outdated list stays in use: without it, all callers or none would be refused.
+/// Reads the newest list of each CA. An outdated list stays in use: without it, all callers or none
+/// would be refused.
 pub(super) fn read_lists(
     file: &Path,
     roots: &RootCertStore,

@@ -8,7 +8,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 /// 2026-01-01.
 const TODAY: u64 = 1_767_225_600;
 
-/// A test CA with its files: `ca`, and `NAME.crt` with `NAME.key` for each certificate that it has issued.
+/// A test CA with its files: `ca`, and `NAME.crt` with `NAME.key` for each certificate that it has
+/// issued.
 struct TestAuthority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     disk: HashMap<PathBuf, Vec<u8>>,
@@ -123,7 +124,8 @@ struct HandshakeResult {
     caller_proven: bool,
 }
 
-/// Runs a TLS handshake. If both sides fail, returns the server's error: with TLS 1.3 the caller finishes before the server refuses it.
+/// Runs a TLS handshake. If both sides fail, returns the server's error: with TLS 1.3 the caller
+/// finishes before the server refuses it.
 async fn handshake(
     server: &ServerTls,
     caller: Arc<rustls::ClientConfig>,

@@ -1,7 +1,8 @@
 //! The keys of TLS session tickets, which the nodes of a region share in memory.
 //!
-//! A node seals tickets with the newest key that it knows, and makes a random one when that is too old. `membership` sends it to the
-//! region's other nodes. A ticket opens only in its scope: at a listener of the same name, with the same rules for client certificates.
+//! A node seals tickets with the newest key that it knows, and makes a random one when that is too
+//! old. `membership` sends it to the region's other nodes. A ticket opens only in its scope: at a
+//! listener of the same name, with the same rules for client certificates.
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
@@ -22,7 +23,8 @@ const KEY_LIFE: Duration = Duration::from_secs(6 * 60 * 60);
 /// A key seals no tickets once it has less than this left.
 const TICKET_LIFE: Duration = Duration::from_secs(4 * 60 * 60);
 
-/// Each node replaces a key up to this much earlier, so that the first does it for the whole region.
+/// Each node replaces a key up to this much earlier, so that the first does it for the whole
+/// region.
 const LEAD_MAX: Duration = Duration::from_secs(10 * 60);
 
 const KEYS_MAX: usize = 64;
@@ -43,7 +45,8 @@ struct TicketKey {
     secret: [u8; 32],
 }
 
-/// The message between nodes. Keys come with the time that they have left, so that clocks need not agree.
+/// The message between nodes. Keys come with the time that they have left, so that clocks need not
+/// agree.
 #[derive(Serialize, Deserialize)]
 struct SharedKeys {
     keyring: u64,
@@ -52,7 +55,8 @@ struct SharedKeys {
 
 #[derive(Default)]
 struct KeyList {
-    /// Identifies the state of the cluster's keyring, which each lock-out changes. Keys do not pass from one state to another.
+    /// Identifies the state of the cluster's keyring, which each lock-out changes. Keys do not pass
+    /// from one state to another.
     keyring: u64,
     /// The keys with their expiry, the newest first.
     keys: Vec<(TicketKey, Instant)>,
@@ -134,7 +138,8 @@ impl TicketKeys {
         }
     }
 
-    /// Adds the keys of a peer's message. `None` if it is malformed, or the peer has another keyring.
+    /// Adds the keys of a peer's message. `None` if it is malformed, or the peer has another
+    /// keyring.
     pub(crate) fn merge(&self, message: &str) -> Option<()> {
         let shared: SharedKeys = serde_json::from_str(message).ok()?;
         let (mut list, now) = (self.list(), self.world.now());
@@ -164,7 +169,8 @@ impl TicketKeys {
     }
 }
 
-/// Uses the generator of TLS itself. From the state of the `World`'s, all earlier numbers can be computed.
+/// Uses the generator of TLS itself. From the state of the `World`'s, all earlier numbers can be
+/// computed.
 fn random<const N: usize>() -> Option<[u8; N]> {
     rand::generate(&rand::SystemRandom::new())
         .ok()
@@ -172,7 +178,8 @@ fn random<const N: usize>() -> Option<[u8; N]> {
 }
 
 impl TicketKey {
-    /// Each ticket has a key of its own, so that no nonce is repeated however many the region seals.
+    /// Each ticket has a key of its own, so that no nonce is repeated however many the region
+    /// seals.
     fn cipher(&self, salt: &Salt) -> Option<(LessSafeKey, Nonce)> {
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.secret), salt);
         Some((

@@ -89,12 +89,14 @@ impl UpstreamTls {
         self.config.clone()
     }
 
-    /// Returns the TLS settings for WebSockets. They offer only HTTP/1.1, because many endpoints do not support WebSockets over HTTP/2.
+    /// Returns the TLS settings for WebSockets. They offer only HTTP/1.1, because many endpoints do
+    /// not support WebSockets over HTTP/2.
     pub fn config_for_upgrade(&self) -> Arc<ClientConfig> {
         self.h1.clone()
     }
 
-    /// The server name that is sent to an endpoint at `host`, and that its certificate must have: the configured one, or the host itself.
+    /// The server name that is sent to an endpoint at `host`, and that its certificate must have:
+    /// the configured one, or the host itself.
     pub fn server_name(&self, host: &str) -> Result<ServerName<'static>, TlsError> {
         match &self.server_name {
             Some(name) => Ok(name.clone()),
@@ -115,8 +117,8 @@ fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
     })
 }
 
-/// The CAs that the operating system trusts. They are read once, when an endpoint first needs them. If the system has none, as in a small
-/// container, Mozilla's list is used.
+/// The CAs that the operating system trusts. They are read once, when an endpoint first needs them.
+/// If the system has none, as in a small container, Mozilla's list is used.
 #[derive(Debug, Default)]
 pub struct SystemRoots(OnceLock<Arc<RootCertStore>>);
 

@@ -33,7 +33,8 @@ pub(crate) enum StreamForm {
 }
 
 impl StreamForm {
-    /// Chooses the format of a streamed response from the caller's `Accept` header. The default is a JSON array.
+    /// Chooses the format of a streamed response from the caller's `Accept` header. The default is
+    /// a JSON array.
     pub(super) fn accepted(headers: &HeaderMap) -> Self {
         let mut best = (Self::Array, 0);
         let ranges = headers
@@ -93,7 +94,8 @@ pub enum BadAnswer {
     NotJson(NotJson),
     /// The call ended without a status.
     NoStatus,
-    /// The gRPC stream has ended in the middle of a message, or has failed while it is sent as raw bytes, which cannot carry an error.
+    /// The gRPC stream has ended in the middle of a message, or has failed while it is sent as raw
+    /// bytes, which cannot carry an error.
     Partial,
     /// The gRPC method is defined to return one message, and the endpoint has sent none or several.
     Count,
@@ -126,7 +128,8 @@ impl BadAnswer {
         )
     }
 
-    /// Returns the gRPC status that ends a stream with this error. Never UNAVAILABLE: the caller would retry and get the same message.
+    /// Returns the gRPC status that ends a stream with this error. Never UNAVAILABLE: the caller
+    /// would retry and get the same message.
     pub(super) fn status(self) -> GrpcStatus {
         GrpcStatus::new(
             if self.is_too_large() {
@@ -192,7 +195,8 @@ impl GrpcCall {
     }
 }
 
-/// Returns the last value of the protobuf field `number`, which is a string, bytes or a message. Empty if the field is absent.
+/// Returns the last value of the protobuf field `number`, which is a string, bytes or a message.
+/// Empty if the field is absent.
 fn last_bytes(number: u32, message: &[u8]) -> Result<&[u8], BadAnswer> {
     let (mut rest, mut last) = (message, &[][..]);
     while let Some((found, value)) = next_field(&mut rest).map_err(NotJson::from)? {
@@ -240,7 +244,8 @@ impl SingleMessage {
         Ok(())
     }
 
-    /// Returns the response message of a successful call. Fails unless the endpoint has sent exactly one.
+    /// Returns the response message of a successful call. Fails unless the endpoint has sent
+    /// exactly one.
     pub(crate) fn finish(self) -> Result<Bytes, BadAnswer> {
         if !self.messages.is_empty() {
             return Err(BadAnswer::Count);
@@ -254,7 +259,8 @@ impl GrpcCall {
         SingleMessage::new(self.options.message_max, coding)
     }
 
-    /// Builds the HTTP response from the message and the status of a finished gRPC call that returns a single message.
+    /// Builds the HTTP response from the message and the status of a finished gRPC call that
+    /// returns a single message.
     pub(crate) fn answer(
         &self,
         message: SingleMessage,
@@ -293,7 +299,8 @@ impl GrpcCall {
     }
 }
 
-/// Translates the response messages of a server-streaming gRPC call for an HTTP caller, each as soon as it has arrived.
+/// Translates the response messages of a server-streaming gRPC call for an HTTP caller, each as
+/// soon as it has arrived.
 pub(crate) struct AnswerStream {
     call: GrpcCall,
     messages: MessageReader,
@@ -301,8 +308,8 @@ pub(crate) struct AnswerStream {
     has_begun: bool,
     /// The content type from the first gRPC response message. Only a `google.api.HttpBody` has one.
     content_type: Option<HeaderValue>,
-    /// Why a gRPC response message could not be translated, and the translation of the valid ones that came with it. Both are for
-    /// [`Self::break_off`].
+    /// Why a gRPC response message could not be translated, and the translation of the valid ones
+    /// that came with it. Both are for [`Self::break_off`].
     failure: Option<(BadAnswer, BytesMut)>,
 }
 
@@ -317,8 +324,9 @@ impl AnswerStream {
             .unwrap_or_else(|| self.form.content_type())
     }
 
-    /// Takes bytes of the gRPC response, and returns the translation of the messages that are complete, if any. The output of one call is
-    /// limited, so call it again with empty `data` to get the rest.
+    /// Takes bytes of the gRPC response, and returns the translation of the messages that are
+    /// complete, if any. The output of one call is limited, so call it again with empty `data` to
+    /// get the rest.
     pub(crate) fn push(&mut self, data: &[u8]) -> Result<Bytes, BadAnswer> {
         self.messages.push(data);
         let mut text = BytesMut::new();
@@ -342,7 +350,8 @@ impl AnswerStream {
         Ok(())
     }
 
-    /// Returns the last bytes of the translated stream: the call's error, if there is one, and the closing bracket of a JSON array.
+    /// Returns the last bytes of the translated stream: the call's error, if there is one, and the
+    /// closing bracket of a JSON array.
     pub(crate) fn finish(&mut self, status: Option<GrpcStatus>) -> Result<Bytes, BadAnswer> {
         let status = match status {
             Some(status) if status.is_ok() && self.messages.is_empty() => None,
@@ -362,8 +371,8 @@ impl AnswerStream {
         Ok(text.freeze())
     }
 
-    /// Returns the last bytes to send before a streamed response is aborted, which report the error. A JSON array is left open, so that no
-    /// reader takes it for complete.
+    /// Returns the last bytes to send before a streamed response is aborted, which report the
+    /// error. A JSON array is left open, so that no reader takes it for complete.
     pub(crate) fn break_off(&mut self, why: &str) -> Bytes {
         let (status, mut text) = match self.failure.take() {
             Some((failure, text)) => (failure.status(), text),

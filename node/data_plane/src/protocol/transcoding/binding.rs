@@ -1,4 +1,5 @@
-//! Binds a gRPC method to one of its HTTP paths: which parts of a request go into which protobuf fields.
+//! Binds a gRPC method to one of its HTTP paths: which parts of a request go into which protobuf
+//! fields.
 
 use super::{
     body_mask::mask_field,
@@ -17,11 +18,13 @@ pub(super) struct Binding {
     pub(super) http_method: Option<Method>,
     /// The HTTP path template that callers use, as written in the `.proto` file.
     pub(super) pattern: String,
-    /// Whether this is the default binding `/package.Service/Method`, which every gRPC method has without an HTTP rule.
+    /// Whether this is the default binding `/package.Service/Method`, which every gRPC method has
+    /// without an HTTP rule.
     pub(super) is_implicit: bool,
     pub(super) captures: Vec<(TemplateCapture, FieldPath)>,
     pub(super) body: BoundBody,
-    /// The `FieldMask` field that is filled with the names of the body's fields, unless the caller sets it. Only a PATCH has one.
+    /// The `FieldMask` field that is filled with the names of the body's fields, unless the caller
+    /// sets it. Only a PATCH has one.
     pub(super) update_mask: Option<FieldDescriptor>,
     /// The field that is the body of the response. `None` for the whole message.
     pub(super) response_body: Option<FieldDescriptor>,
@@ -56,7 +59,8 @@ impl Binding {
         Ok((template, binding))
     }
 
-    /// Creates the binding of a gRPC method for a `google.api.http` rule. `Err` says what is wrong with the rule.
+    /// Creates the binding of a gRPC method for a `google.api.http` rule. `Err` says what is wrong
+    /// with the rule.
     pub(super) fn new(
         method: &MethodDescriptor,
         rule: &HttpRule,
@@ -120,7 +124,8 @@ impl Binding {
         ))
     }
 
-    /// Whether the request body is passed on as raw bytes in a `google.api.HttpBody`, instead of being parsed as JSON.
+    /// Whether the request body is passed on as raw bytes in a `google.api.HttpBody`, instead of
+    /// being parsed as JSON.
     pub(super) fn is_request_raw(&self) -> bool {
         match &self.body {
             BoundBody::None => false,

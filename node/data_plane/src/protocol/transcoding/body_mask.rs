@@ -1,8 +1,9 @@
-//! Builds the update mask (`FieldMask`) of a PATCH request from the fields present in its JSON body. Without a mask, a gRPC service cannot
-//! distinguish a field that is set to its default value from a field that was omitted.
+//! Builds the update mask (`FieldMask`) of a PATCH request from the fields present in its JSON
+//! body. Without a mask, a gRPC service cannot distinguish a field that is set to its default value
+//! from a field that was omitted.
 //!
-//! Mask paths descend into nested messages and into a `google.protobuf.Struct`, and stop at any other type, so lists and maps are replaced
-//! as a whole.
+//! Mask paths descend into nested messages and into a `google.protobuf.Struct`, and stop at any
+//! other type, so lists and maps are replaced as a whole.
 
 use super::{
     CallRefusal,
@@ -18,7 +19,8 @@ use std::fmt;
 /// The field `paths` of `google.protobuf.FieldMask`.
 pub(super) const MASK_PATHS: u32 = 1;
 
-/// Returns the `FieldMask` field in the same message as the field `body`. `None` unless there is exactly one, and `body` has subfields.
+/// Returns the `FieldMask` field in the same message as the field `body`. `None` unless there is
+/// exactly one, and `body` has subfields.
 pub(super) fn mask_field(body: &FieldDescriptor) -> Option<FieldDescriptor> {
     let is_mask = |field: &FieldDescriptor| {
         !field.is_list()
@@ -35,8 +37,8 @@ pub(super) fn mask_field(body: &FieldDescriptor) -> Option<FieldDescriptor> {
     }
 }
 
-/// Appends the protobuf `FieldMask` field `mask`, which lists the fields present in `json`. That is the JSON of the field `body`, and has
-/// already been parsed without an error.
+/// Appends the protobuf `FieldMask` field `mask`, which lists the fields present in `json`. That is
+/// the JSON of the field `body`, and has already been parsed without an error.
 pub(super) fn append_mask(
     json: &[u8],
     (body, mask): (&FieldDescriptor, &FieldDescriptor),
@@ -94,8 +96,8 @@ struct FoundPaths {
     /// The field mask path of the JSON value that is being read.
     current: String,
     paths: Vec<String>,
-    /// The bytes left for further paths of the field mask. Each path repeats its parents' names, so a mask may be much longer than the
-    /// body.
+    /// The bytes left for further paths of the field mask. Each path repeats its parents' names, so
+    /// a mask may be much longer than the body.
     room: usize,
 }
 

@@ -1,7 +1,9 @@
-//! Detects Connect protocol requests (<https://connectrpc.com/docs/protocol>), and translates their messages to gRPC.
+//! Detects Connect protocol requests (<https://connectrpc.com/docs/protocol>), and translates their
+//! messages to gRPC.
 //!
-//! A Connect call uses the same path as gRPC. The message of a unary call is the unframed body, or a query parameter of a GET. Streamed
-//! messages are length-prefixed as in gRPC. Binary messages can be translated without protobuf definitions.
+//! A Connect call uses the same path as gRPC. The message of a unary call is the unframed body, or
+//! a query parameter of a GET. Streamed messages are length-prefixed as in gRPC. Binary messages
+//! can be translated without protobuf definitions.
 
 mod answer;
 
@@ -34,8 +36,9 @@ pub(crate) struct ConnectForm {
     pub(crate) is_stream: bool,
     /// The encoding of the messages. `None` if shoal does not know it.
     codec: Option<Codec>,
-    /// Whether the request identifies itself as a Connect call, by a protocol version or a `connect+` content type. One that only looks
-    /// like a Connect call counts as one only if its path is that of a gRPC method.
+    /// Whether the request identifies itself as a Connect call, by a protocol version or a
+    /// `connect+` content type. One that only looks like a Connect call counts as one only if its
+    /// path is that of a gRPC method.
     pub(crate) is_declared: bool,
 }
 
@@ -55,7 +58,8 @@ impl Codec {
 }
 
 impl ConnectForm {
-    /// Detects the form of a Connect call. Returns `None` for other requests, including JSON without `connect-protocol-version`.
+    /// Detects the form of a Connect call. Returns `None` for other requests, including JSON
+    /// without `connect-protocol-version`.
     pub(crate) fn of(method: &Method, headers: &HeaderMap, query: &str) -> Option<Self> {
         let has_version = headers.contains_key(VERSION);
         if method == Method::GET {
@@ -94,7 +98,8 @@ impl ConnectForm {
         })
     }
 
-    /// Returns the `Content-Type` of the Connect response. It does not apply to the error of a unary call.
+    /// Returns the `Content-Type` of the Connect response. It does not apply to the error of a
+    /// unary call.
     pub(crate) fn content_type(self) -> HeaderValue {
         HeaderValue::from_static(match (self.is_stream, self.codec) {
             (false, Some(Codec::Proto)) => "application/proto",
@@ -140,14 +145,16 @@ pub(crate) fn connect_timeout(headers: &HeaderMap) -> Result<Option<Duration>, C
 #[derive(Clone)]
 pub(crate) struct ConnectCall {
     form: ConnectForm,
-    /// The gRPC method whose definition is used to translate JSON messages. `None` for binary messages, which need no translation.
+    /// The gRPC method whose definition is used to translate JSON messages. `None` for binary
+    /// messages, which need no translation.
     json: Option<GrpcCall>,
     /// The size limit of a message, in bytes.
     message_max: usize,
 }
 
 impl ConnectCall {
-    /// Checks that a Connect call fits its gRPC method. `method` is `None` where the service has no definitions.
+    /// Checks that a Connect call fits its gRPC method. `method` is `None` where the service has no
+    /// definitions.
     pub(crate) fn new(
         form: ConnectForm,
         (http_method, headers): (&Method, &HeaderMap),
@@ -201,7 +208,8 @@ impl ConnectCall {
         self.form
     }
 
-    /// Returns a stream that translates the framed messages (envelopes) of a Connect protocol request body into gRPC, one by one.
+    /// Returns a stream that translates the framed messages (envelopes) of a Connect protocol
+    /// request body into gRPC, one by one.
     pub(crate) fn request_stream(&self, headers: &HeaderMap) -> Result<RequestStream, CallRefusal> {
         let coding = coding(headers.get(STREAM_CODING).map(HeaderValue::as_bytes))?;
         Ok(RequestStream::of_envelopes(
@@ -226,7 +234,8 @@ impl ConnectCall {
         )
     }
 
-    /// Converts the `message` query parameter of a Connect GET into the gRPC message for the endpoint.
+    /// Converts the `message` query parameter of a Connect GET into the gRPC message for the
+    /// endpoint.
     pub(crate) fn encode_query(&self, query: &str) -> Result<Bytes, CallRefusal> {
         let wrong = |why: &str| CallRefusal::Content(format!("the parameter `message` {why}"));
         let text = parameter(query, "message").ok_or_else(|| wrong("is missing"))?;
@@ -249,7 +258,8 @@ impl ConnectCall {
         Ok(framed.into())
     }
 
-    /// Appends a Connect message to `to` as a length-prefixed gRPC message, translating it from JSON if needed.
+    /// Appends a Connect message to `to` as a length-prefixed gRPC message, translating it from
+    /// JSON if needed.
     pub(super) fn append_message(
         &self,
         message: &[u8],

@@ -1,4 +1,5 @@
-//! Reads the definitions of messages and methods: `.proto` files with their imports, or a compiled descriptor set.
+//! Reads the definitions of messages and methods: `.proto` files with their imports, or a compiled
+//! descriptor set.
 
 use super::{
     editions::{self, EditionError},
@@ -18,7 +19,8 @@ use std::{
     sync::Arc,
 };
 
-/// The bundled `.proto` files, by name: common imports and the error detail types. A file of the same name in `include` takes precedence.
+/// The bundled `.proto` files, by name: common imports and the error detail types. A file of the
+/// same name in `include` takes precedence.
 const BUILT_IN: [(&str, &str); 6] = [
     (
         "google/api/http.proto",
@@ -46,7 +48,8 @@ const ANNOTATIONS: &str = "google/api/annotations.proto";
 const STATUS: &str = "google/rpc/status.proto";
 const ERROR_DETAILS: &str = "google/rpc/error_details.proto";
 
-/// The directory of the well-known types, of which the compiler has its own copies. Other files in it are looked up like any import.
+/// The directory of the well-known types, of which the compiler has its own copies. Other files in
+/// it are looked up like any import.
 const WELL_KNOWN: &str = "google/protobuf/";
 
 /// Why protobuf definitions cannot be used. `place` is the location in a `.proto` file, if known.
@@ -73,7 +76,8 @@ pub(super) struct Definitions {
     pub(super) pool: DescriptorPool,
     /// Where each `.proto` file was found, by the name that imports use.
     paths: HashMap<String, PathBuf>,
-    /// The files that the configuration names. `None` for a descriptor set, which does not say which of its files are mere imports.
+    /// The files that the configuration names. `None` for a descriptor set, which does not say
+    /// which of its files are mere imports.
     named: Option<Vec<String>>,
 }
 
@@ -133,8 +137,8 @@ impl Definitions {
         Ok(definitions)
     }
 
-    /// The gRPC services that callers may reach: those that are `listed`, or else those of the configured `.proto` files. An import is
-    /// there only for its types.
+    /// The gRPC services that callers may reach: those that are `listed`, or else those of the
+    /// configured `.proto` files. An import is there only for its types.
     pub(super) fn published(
         &self,
         listed: &[String],
@@ -185,7 +189,8 @@ impl Definitions {
         })
     }
 
-    /// Returns the file, line and column at which a gRPC method is defined, if shoal has compiled its `.proto` file itself.
+    /// Returns the file, line and column at which a gRPC method is defined, if shoal has compiled
+    /// its `.proto` file itself.
     pub(super) fn place(&self, method: &MethodDescriptor) -> Option<SourceLocation> {
         let file = method.parent_file();
         let path = self.paths.get(file.name())?;
@@ -210,13 +215,15 @@ impl Definitions {
         })
     }
 
-    /// Adds `google.rpc.Status` and its error detail types to the protobuf definitions, unless they already have them.
+    /// Adds `google.rpc.Status` and its error detail types to the protobuf definitions, unless they
+    /// already have them.
     fn add_error_details(&mut self) {
         self.add_built_in(STATUS, "google.rpc.Status");
         self.add_built_in(ERROR_DETAILS, "google.rpc.ErrorInfo");
     }
 
-    /// Adds the bundled `.proto` file `name` with its imports, unless the definitions already have `message`, a type from that file.
+    /// Adds the bundled `.proto` file `name` with its imports, unless the definitions already have
+    /// `message`, a type from that file.
     fn add_built_in(&mut self, name: &str, message: &str) {
         if self.pool.get_message_by_name(message).is_some() {
             return;
@@ -241,8 +248,8 @@ impl Definitions {
     }
 }
 
-/// Finds a file of a descriptor set whose imports lead into a cycle. The library would follow them until the stack overflows, which ends
-/// the process.
+/// Finds a file of a descriptor set whose imports lead into a cycle. The library would follow them
+/// until the stack overflows, which ends the process.
 fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
     const NAME: u32 = 1;
     const IMPORT: u32 = 3;
@@ -362,8 +369,8 @@ impl SourceReader<'_> {
         Ok(())
     }
 
-    /// Converts the parse error of a `.proto` file. The compiler takes the keyword `edition` for a syntax error, so that error is replaced
-    /// by advice to compile the file with `protoc`.
+    /// Converts the parse error of a `.proto` file. The compiler takes the keyword `edition` for a
+    /// syntax error, so that error is replaced by advice to compile the file with `protoc`.
     fn unparsed(&self, error: &Error) -> DefinitionError {
         let mut error = located(error, &self.paths);
         if error.message.ends_with("found 'edition'") {
@@ -394,8 +401,9 @@ impl SourceReader<'_> {
         error
     }
 
-    /// Finds and reads an imported `.proto` file. Returns `None` for a well-known file that the compiler has itself, and for a missing
-    /// file, which the compiler then reports with the location of the import.
+    /// Finds and reads an imported `.proto` file. Returns `None` for a well-known file that the
+    /// compiler has itself, and for a missing file, which the compiler then reports with the
+    /// location of the import.
     fn find(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, DefinitionError> {
         if name.starts_with(WELL_KNOWN) && GoogleFileResolver::new().open_file(name).is_ok() {
             return Ok(None);
@@ -455,7 +463,8 @@ fn unreadable(error: &io::Error) -> String {
     format!("this file cannot be read: {error}")
 }
 
-/// Converts an error of the protobuf compiler, taking the location from its debug output, which begins with `file:line:column: `.
+/// Converts an error of the protobuf compiler, taking the location from its debug output, which
+/// begins with `file:line:column: `.
 fn located(error: &Error, paths: &HashMap<String, PathBuf>) -> DefinitionError {
     let text = format!("{error:?}");
     let name = error.file().unwrap_or_default();

@@ -1,20 +1,25 @@
-//! Protobuf's editions. The library that reads descriptors knows only proto2 and proto3, so a file of an edition is rewritten as proto2.
+//! Protobuf's editions. The library that reads descriptors knows only proto2 and proto3, so a file
+//! of an edition is rewritten as proto2.
 //!
-//! proto2 can express packed lists and delimited messages. It cannot express a field without presence, and its enums are treated as open
-//! here. So fields without presence and closed enums are marked with sentinel values that no real file can contain, in descriptor fields
-//! that nothing else reads.
+//! proto2 can express packed lists and delimited messages. It cannot express a field without
+//! presence, and its enums are treated as open here. So fields without presence and closed enums
+//! are marked with sentinel values that no real file can contain, in descriptor fields that nothing
+//! else reads.
 
 use super::wire::{
     Malformed, Scalar, WireValue, last_part, next_field, parts, write_bytes, write_key,
 };
 use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind};
 
-/// A value of the option `ctype`, otherwise a hint for C++, that marks a field without presence after its edition is rewritten as proto2.
+/// A value of the option `ctype`, otherwise a hint for C++, that marks a field without presence
+/// after its edition is rewritten as proto2.
 const IMPLICIT: u16 = 1000;
-/// The reserved name that is appended to a closed enum, to mark it after its protobuf edition is rewritten as proto2.
+/// The reserved name that is appended to a closed enum, to mark it after its protobuf edition is
+/// rewritten as proto2.
 const CLOSED: &str = "(closed)";
 
-/// The values of protobuf's `Edition` enum for the editions 2023 and 2024. Their defaults are the same for all features that shoal uses.
+/// The values of protobuf's `Edition` enum for the editions 2023 and 2024. Their defaults are the
+/// same for all features that shoal uses.
 const EDITIONS: [u64; 2] = [1000, 1001];
 
 /// How deep definitions of messages may be nested.
@@ -60,7 +65,8 @@ mod enumeration {
     pub(super) const RESERVED_NAME: u32 = 5;
 }
 
-/// Whether a protobuf field has explicit presence, so that being set to the default value differs from being unset.
+/// Whether a protobuf field has explicit presence, so that being set to the default value differs
+/// from being unset.
 pub(super) fn has_presence(field: &FieldDescriptor) -> bool {
     field.supports_presence()
         && field
@@ -70,7 +76,8 @@ pub(super) fn has_presence(field: &FieldDescriptor) -> bool {
             .is_none_or(|options| options.ctype != Some(IMPLICIT.into()))
 }
 
-/// Whether an enum from a file with a protobuf edition is closed, that is, accepts only the numbers that it declares.
+/// Whether an enum from a file with a protobuf edition is closed, that is, accepts only the numbers
+/// that it declares.
 pub(super) fn is_closed(values: &EnumDescriptor) -> bool {
     values
         .enum_descriptor_proto()
@@ -87,7 +94,8 @@ pub(super) fn lacks_value(kind: &Kind, number: i32) -> bool {
 /// A protobuf `FileDescriptorSet` in which the files that had an edition are rewritten as proto2.
 pub(super) struct RewrittenSet {
     pub(super) encoded: Vec<u8>,
-    /// Whether a `.proto` file has an `import option` statement. The file that it imports may be missing from the descriptor set.
+    /// Whether a `.proto` file has an `import option` statement. The file that it imports may be
+    /// missing from the descriptor set.
     pub(super) has_option_imports: bool,
 }
 
@@ -132,7 +140,8 @@ pub(super) fn rewrite(set: &[u8]) -> Result<RewrittenSet, EditionError> {
     Ok(rewritten)
 }
 
-/// The features of a protobuf edition that decide how messages are encoded. Each definition inherits those of the one around it.
+/// The features of a protobuf edition that decide how messages are encoded. Each definition
+/// inherits those of the one around it.
 #[derive(Clone, Copy, Default)]
 struct Features {
     is_implicit: bool,
@@ -142,7 +151,8 @@ struct Features {
 }
 
 impl Features {
-    /// Returns these inherited protobuf features, overridden by the `FeatureSet` in the options of `definition`.
+    /// Returns these inherited protobuf features, overridden by the `FeatureSet` in the options of
+    /// `definition`.
     fn within(
         mut self,
         definition: &[u8],
@@ -213,8 +223,8 @@ fn is_map_entry(content: &[u8]) -> Result<bool, Malformed> {
     )? == Some(1))
 }
 
-/// Rewrites a field descriptor as proto2 by appending what its features imply: of two values the later counts, and options are merged.
-/// `map_types` are the suffixes of the map types' names.
+/// Rewrites a field descriptor as proto2 by appending what its features imply: of two values the
+/// later counts, and options are merged. `map_types` are the suffixes of the map types' names.
 fn rewrite_field(
     content: &[u8],
     outer: Features,
@@ -251,7 +261,8 @@ fn rewrite_enum(content: &[u8], outer: Features) -> Result<Vec<u8>, Malformed> {
     Ok(rewritten)
 }
 
-/// Copies an encoded protobuf message, replacing each length-delimited value by the result of `replace`. `None` keeps the value.
+/// Copies an encoded protobuf message, replacing each length-delimited value by the result of
+/// `replace`. `None` keeps the value.
 fn replace_parts(
     content: &[u8],
     replace: impl Fn(u32, &[u8]) -> Result<Option<Vec<u8>>, Malformed>,

@@ -1,4 +1,5 @@
-//! Resolves protobuf field paths such as `book.author` that appear in a URL path or query, and encodes their string values as protobuf.
+//! Resolves protobuf field paths such as `book.author` that appear in a URL path or query, and
+//! encodes their string values as protobuf.
 
 use super::{
     body_mask::MASK_PATHS,
@@ -21,7 +22,8 @@ pub(super) struct FieldPath {
 }
 
 impl FieldPath {
-    /// Resolves a dotted field path such as `book.name` within `message`, by `.proto` names or JSON names. `Err` says what is wrong.
+    /// Resolves a dotted field path such as `book.name` within `message`, by `.proto` names or JSON
+    /// names. `Err` says what is wrong.
     pub(super) fn resolve(message: &MessageDescriptor, path: &str) -> Result<Self, String> {
         let mut message = message.clone();
         let mut parents = Vec::new();
@@ -59,7 +61,8 @@ impl FieldPath {
         self.parents.iter().chain([&self.field])
     }
 
-    /// Whether a part of a URL path can be the field's value: the field is not repeated, and is a scalar in JSON.
+    /// Whether a part of a URL path can be the field's value: the field is not repeated, and is a
+    /// scalar in JSON.
     pub(super) fn is_single_value(&self) -> bool {
         let is_single = |message: &MessageDescriptor| {
             matches!(
@@ -70,8 +73,9 @@ impl FieldPath {
         !self.field.is_list() && self.field.kind().as_message().is_none_or(is_single)
     }
 
-    /// Parses `text` as this field's value, and appends it to an encoded protobuf message. It overrides an earlier value, or adds an
-    /// element if the field is repeated. `Err` says why the text is not a valid value.
+    /// Parses `text` as this field's value, and appends it to an encoded protobuf message. It
+    /// overrides an earlier value, or adds an element if the field is repeated. `Err` says why the
+    /// text is not a valid value.
     pub(super) fn append(&self, text: &str, to: &mut Vec<u8>) -> Result<(), String> {
         if self.field.is_map() {
             return Err(format!(
@@ -82,7 +86,8 @@ impl FieldPath {
         self.within_parents(to, |to| append_value(&self.field, text, to))
     }
 
-    /// Appends an entry with this key and value to a map field of a message. `Err` says why that is not possible.
+    /// Appends an entry with this key and value to a map field of a message. `Err` says why that is
+    /// not possible.
     pub(super) fn append_entry(
         &self,
         key: &str,
@@ -168,9 +173,11 @@ fn append_value(field: &FieldDescriptor, text: &str, to: &mut Vec<u8>) -> Result
     Ok(())
 }
 
-/// Converts a path of the `FieldMask` field `mask` from JSON names to the names in the `.proto` file.
+/// Converts a path of the `FieldMask` field `mask` from JSON names to the names in the `.proto`
+/// file.
 ///
-/// The definitions do not say which message a mask refers to. It is taken to be a sibling message that has the first name, as in an update.
+/// The definitions do not say which message a mask refers to. It is taken to be a sibling message
+/// that has the first name, as in an update.
 fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
     let find = |message: &MessageDescriptor, name: &str| {
         message
@@ -233,7 +240,8 @@ fn first_field(message: &MessageDescriptor) -> String {
         .map_or_else(|| "…".to_string(), |field| field.name().to_string())
 }
 
-/// Decodes base64 in either alphabet, with or without padding. Leftover bits at the end need not be zero.
+/// Decodes base64 in either alphabet, with or without padding. Leftover bits at the end need not be
+/// zero.
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)

@@ -4,16 +4,19 @@ use super::message_coding::MessageCoding;
 use crate::protocol::grpc_prefix::GrpcPrefix;
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Once this many bytes of a gRPC stream are translated, they are sent before the next message is looked at.
+/// Once this many bytes of a gRPC stream are translated, they are sent before the next message is
+/// looked at.
 pub(super) const BATCH: usize = 64 * 1024;
 
-/// Appends room for the prefix of a message. Returns the position at which the message begins, which [`end`] needs.
+/// Appends room for the prefix of a message. Returns the position at which the message begins,
+/// which [`end`] needs.
 pub(super) fn begin(to: &mut Vec<u8>) -> usize {
     to.extend_from_slice(&[0; GrpcPrefix::SIZE]);
     to.len()
 }
 
-/// Fills in the length prefix of the gRPC message that was appended since [`begin`]. Returns `false` if it has more than `max` bytes.
+/// Fills in the length prefix of the gRPC message that was appended since [`begin`]. Returns
+/// `false` if it has more than `max` bytes.
 pub(super) fn end(begin: usize, max: usize, to: &mut [u8]) -> bool {
     let length = to.len() - begin;
     if length > max {
@@ -55,7 +58,8 @@ impl MessageReader {
         }
     }
 
-    /// Makes the reader decompress gRPC messages with `coding`. `message_max` limits both their compressed and their decompressed size.
+    /// Makes the reader decompress gRPC messages with `coding`. `message_max` limits both their
+    /// compressed and their decompressed size.
     pub(super) fn unpacking(self, coding: Option<MessageCoding>) -> Self {
         Self { coding, ..self }
     }
@@ -114,7 +118,8 @@ impl MessageLengths {
         }
     }
 
-    /// Scans the next bytes of a gRPC stream, and returns `false` if a length prefix in them exceeds `message_max`.
+    /// Scans the next bytes of a gRPC stream, and returns `false` if a length prefix in them
+    /// exceeds `message_max`.
     pub(super) fn are_within_bound(&mut self, mut data: &[u8]) -> bool {
         loop {
             let passed = self.left.min(data.len());

@@ -3,20 +3,23 @@
 use http::Method;
 use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
 
-/// A `google.api.http` rule as written in the `.proto` file: one HTTP path by which a gRPC method is called.
+/// A `google.api.http` rule as written in the `.proto` file: one HTTP path by which a gRPC method
+/// is called.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct HttpRule {
     /// The HTTP method of the rule. `None` matches all.
     pub(super) method: Option<Method>,
     pub(super) path: String,
-    /// The request message's field that the HTTP body maps to: `*` for the whole message, empty for none.
+    /// The request message's field that the HTTP body maps to: `*` for the whole message, empty for
+    /// none.
     pub(super) body: String,
     /// The field that becomes the body of the response. Empty for the whole message.
     pub(super) response_body: String,
 }
 
 impl HttpRule {
-    /// The `google.api.http` rules of a gRPC method, or what is wrong with each; none if it has no such option.
+    /// The `google.api.http` rules of a gRPC method, or what is wrong with each; none if it has no
+    /// such option.
     pub(super) fn of(method: &MethodDescriptor) -> Vec<Result<Self, String>> {
         let Some(option) = method
             .parent_pool()

@@ -1,5 +1,5 @@
-//! Converts JSON to protobuf messages by the proto3 JSON mapping, encoding while it parses. It builds no intermediate tree, which would
-//! need many times the memory.
+//! Converts JSON to protobuf messages by the proto3 JSON mapping, encoding while it parses. It
+//! builds no intermediate tree, which would need many times the memory.
 
 use super::{
     editions::{has_presence, lacks_value},
@@ -20,7 +20,8 @@ use serde::{
 };
 use std::fmt;
 
-/// The output buffer for a protobuf message that is read from JSON, and whether unknown fields are ignored.
+/// The output buffer for a protobuf message that is read from JSON, and whether unknown fields are
+/// ignored.
 pub(super) struct Target<'a> {
     pub(super) to: &'a mut Vec<u8>,
     pub(super) ignores_unknown: bool,
@@ -150,7 +151,8 @@ impl<'de> Visitor<'de> for MessageSeed<'_, '_> {
     }
 }
 
-/// Reads a JSON key and finds the protobuf field of that name. Yields `None` for an unknown field, if those are ignored.
+/// Reads a JSON key and finds the protobuf field of that name. Yields `None` for an unknown field,
+/// if those are ignored.
 struct NameSeed<'a> {
     message: &'a MessageDescriptor,
     ignores_unknown: bool,
@@ -187,7 +189,8 @@ impl Visitor<'_> for NameSeed<'_> {
     }
 }
 
-/// Reads a field from JSON and appends its protobuf key and value, or nothing for `null`. The result says whether there is a value.
+/// Reads a field from JSON and appends its protobuf key and value, or nothing for `null`. The
+/// result says whether there is a value.
 struct FieldSeed<'a, 't> {
     field: &'a FieldDescriptor,
     target: &'a mut Target<'t>,
@@ -256,11 +259,12 @@ fn is_null_a_value(kind: &Kind) -> bool {
     }
 }
 
-/// Reads one value of a field from JSON, and appends it with its protobuf key. The result says whether there is one, because unknown enum
-/// names may be ignored.
+/// Reads one value of a field from JSON, and appends it with its protobuf key. The result says
+/// whether there is one, because unknown enum names may be ignored.
 struct ElementSeed<'a, 't> {
     field: &'a FieldDescriptor,
-    /// Whether the value is encoded even if it is the default, as for a protobuf field with explicit presence.
+    /// Whether the value is encoded even if it is the default, as for a protobuf field with
+    /// explicit presence.
     is_default_written: bool,
     target: &'a mut Target<'t>,
 }
@@ -394,7 +398,8 @@ impl<'de> DeserializeSeed<'de> for ScalarSeed<'_> {
     }
 }
 
-/// Reads a scalar or enum value from JSON. Returns `None` for an unknown enum name if `ignores_unknown` is set.
+/// Reads a scalar or enum value from JSON. Returns `None` for an unknown enum name if
+/// `ignores_unknown` is set.
 fn read_scalar<'de, D: Deserializer<'de>>(
     kind: &Kind,
     source: D,
@@ -583,7 +588,8 @@ impl AnyVisitor<'_, '_> {
     }
 }
 
-/// Reads a `google.protobuf.Any` whose type has a special JSON form, which is therefore in the member `value`.
+/// Reads a `google.protobuf.Any` whose type has a special JSON form, which is therefore in the
+/// member `value`.
 struct AnyValueVisitor<'a, 't> {
     message: &'a MessageDescriptor,
     target: &'a mut Target<'t>,

@@ -1,8 +1,10 @@
-//! Finds the boundaries of the JSON values in a streamed request body. `json_reader` parses their content.
+//! Finds the boundaries of the JSON values in a streamed request body. `json_reader` parses their
+//! content.
 
 use bytes::{Buf, Bytes};
 
-/// Splits a streamed request body into JSON values. They follow each other, with or without an array around them.
+/// Splits a streamed request body into JSON values. They follow each other, with or without an
+/// array around them.
 pub(super) struct JsonValues {
     shape: ValueShape,
     /// The size limit of a JSON value, in bytes.
@@ -17,7 +19,8 @@ pub(super) struct JsonValues {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ValueShape {
     Object,
-    /// Each JSON value in the body is an array. No array may enclose them, because it could not be told from the first value.
+    /// Each JSON value in the body is an array. No array may enclose them, because it could not be
+    /// told from the first value.
     Array,
     Any,
 }
@@ -42,7 +45,8 @@ enum Place {
     Escape(usize),
 }
 
-/// The position within the JSON array that may enclose the values of a streamed request body: which part of it comes next.
+/// The position within the JSON array that may enclose the values of a streamed request body: which
+/// part of it comes next.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ArrayPart {
     Unknown,
@@ -69,7 +73,8 @@ impl JsonValues {
         self.array == ArrayPart::Unknown
     }
 
-    /// Takes the next JSON value off `unread`. `None` if that is used up before one is complete. `has_ended` says that nothing follows it.
+    /// Takes the next JSON value off `unread`. `None` if that is used up before one is complete.
+    /// `has_ended` says that nothing follows it.
     pub(super) fn next(
         &mut self,
         unread: &mut Bytes,
@@ -93,7 +98,8 @@ impl JsonValues {
         }
     }
 
-    /// Scans `data` for the end of the current JSON value. Returns how many bytes were consumed, and whether they complete the value.
+    /// Scans `data` for the end of the current JSON value. Returns how many bytes were consumed,
+    /// and whether they complete the value.
     fn scan(&mut self, data: &[u8]) -> Result<(usize, bool), ValueError> {
         for (at, &byte) in data.iter().enumerate() {
             match self.place {

@@ -1,4 +1,5 @@
-//! Converts protobuf messages to JSON by the proto3 JSON mapping, directly from their encoded bytes.
+//! Converts protobuf messages to JSON by the proto3 JSON mapping, directly from their encoded
+//! bytes.
 
 use super::{
     editions::{has_presence, lacks_value},
@@ -13,18 +14,21 @@ use prost_reflect::{
 use serde::Serialize;
 use std::{borrow::Cow, ops::Range};
 
-/// How deep messages may be nested within each other. Deeper ones would need too much of a thread's stack.
+/// How deep messages may be nested within each other. Deeper ones would need too much of a thread's
+/// stack.
 const DEPTH_MAX: usize = 100;
 
 /// Which fields are written, and how they are named.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriteOptions {
-    /// The size limit of the JSON output, in bytes. Names of fields can be many times as long as their values.
+    /// The size limit of the JSON output, in bytes. Names of fields can be many times as long as
+    /// their values.
     pub(super) length_max: usize,
     pub(super) print_defaults: bool,
     /// Whether JSON keys are the field names of the `.proto` file instead of their JSON names.
     pub(super) proto_names: bool,
-    /// Whether the protobuf definitions have a closed enum, whose unknown values are omitted. If not, the check for such values is skipped.
+    /// Whether the protobuf definitions have a closed enum, whose unknown values are omitted. If
+    /// not, the check for such values is skipped.
     pub(super) has_closed_enums: bool,
 }
 
@@ -55,7 +59,8 @@ pub(super) fn write_message(
     JsonWriter { options, depth: 0 }.message(message, data, to)
 }
 
-/// Appends one field of the encoded protobuf message `data` as JSON, or the field's default if it is absent.
+/// Appends one field of the encoded protobuf message `data` as JSON, or the field's default if it
+/// is absent.
 pub(super) fn write_field(
     field: &FieldDescriptor,
     data: &[u8],
@@ -74,7 +79,8 @@ pub(super) fn write_field(
 /// The initial capacity of the list of a message's field positions. It is enough for most messages.
 const PLACES_FIRST: usize = 16;
 
-/// An index of an encoded protobuf message's fields, sorted by number. Only their offsets are kept, to save memory.
+/// An index of an encoded protobuf message's fields, sorted by number. Only their offsets are kept,
+/// to save memory.
 struct Fields<'d> {
     data: &'d [u8],
     /// The number of each protobuf field, and the offset of its key in the encoded message.
@@ -158,7 +164,8 @@ impl<'d> Fields<'d> {
             .ok_or(Malformed)
     }
 
-    /// Concatenates the parts of a message field that occurs several times, which is how protobuf merges them.
+    /// Concatenates the parts of a message field that occurs several times, which is how protobuf
+    /// merges them.
     fn merged(&self, places: &[(u32, u32)]) -> Result<Cow<'d, [u8]>, Malformed> {
         if let [place] = places {
             return Ok(Cow::Borrowed(bytes(self.value(*place)?)?));
@@ -188,7 +195,8 @@ fn bytes(value: WireValue<'_>) -> Result<&[u8], Malformed> {
     }
 }
 
-/// Whether `kind` is a closed enum that does not declare `value`. Protobuf treats such a value as an unknown field.
+/// Whether `kind` is a closed enum that does not declare `value`. Protobuf treats such a value as
+/// an unknown field.
 fn is_unknown_value(kind: &Kind, value: WireValue<'_>) -> bool {
     matches!(value, WireValue::Varint(number) if lacks_value(kind, number as i32))
 }
@@ -249,7 +257,8 @@ impl JsonWriter {
         }
     }
 
-    /// Appends a message as a JSON object. If the message is the content of an `Any`, `kind` is written first, as `@type`.
+    /// Appends a message as a JSON object. If the message is the content of an `Any`, `kind` is
+    /// written first, as `@type`.
     fn object(
         &mut self,
         message: &MessageDescriptor,
@@ -419,8 +428,8 @@ impl JsonWriter {
         });
     }
 
-    /// Appends a `google.protobuf.Any` as JSON. If its type is unknown, its content is written as base64, so that the rest of the message
-    /// can still be translated.
+    /// Appends a `google.protobuf.Any` as JSON. If its type is unknown, its content is written as
+    /// base64, so that the rest of the message can still be translated.
     fn any(&mut self, pool: &DescriptorPool, data: &[u8], to: &mut Vec<u8>) -> Result<(), NotJson> {
         let (mut url, mut content, mut rest) = ("", &[][..], data);
         while let Some((number, value)) = next_field(&mut rest)? {
@@ -529,7 +538,8 @@ impl JsonWriter {
     }
 }
 
-/// Whether the fraction of a `Timestamp` or a `Duration` is one that their definitions allow. Another would be written as a different time.
+/// Whether the fraction of a `Timestamp` or a `Duration` is one that their definitions allow.
+/// Another would be written as a different time.
 fn has_valid_nanos(time: &DynamicMessage) -> bool {
     let seconds = time
         .get_field_by_name("seconds")
@@ -551,8 +561,8 @@ fn has_valid_nanos(time: &DynamicMessage) -> bool {
 /// The byte range of a map entry's key in the JSON output, including its quotes.
 type KeyPlace = Range<usize>;
 
-/// Leaves only the last entry for each key of the object that is being written. In protobuf that one counts, whereas readers of JSON
-/// differ in which they take, or refuse the object.
+/// Leaves only the last entry for each key of the object that is being written. In protobuf that
+/// one counts, whereas readers of JSON differ in which they take, or refuse the object.
 fn drop_replaced_entries(mut keys: Vec<KeyPlace>, to: &mut Vec<u8>) {
     let Some(mut end) = keys.first().map(|key| key.start) else {
         return;
@@ -632,8 +642,8 @@ fn enumeration(values: &prost_reflect::EnumDescriptor, number: i32, to: &mut Vec
     }
 }
 
-/// Appends a JSON number, without a fraction if it has none: `1` instead of `1.0`. `short` is the same number as an `f32`, if that was its
-/// original type.
+/// Appends a JSON number, without a fraction if it has none: `1` instead of `1.0`. `short` is the
+/// same number as an `f32`, if that was its original type.
 fn float(value: f64, short: Option<f32>, to: &mut Vec<u8>) {
     /// 2^53, up to which an `f64` represents every integer exactly.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;

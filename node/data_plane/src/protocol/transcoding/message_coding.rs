@@ -5,7 +5,8 @@ use bytes::Bytes;
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use std::io::Read;
 
-/// The largest window of zstd, as a power of two: 8 MiB, as RFC 9659 has it for HTTP. The decoder takes this much memory.
+/// The largest window of zstd, as a power of two: 8 MiB, as RFC 9659 has it for HTTP. The decoder
+/// takes this much memory.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
 /// The first byte of Brotli with a window of up to 1 GiB, which RFC 7932 does not allow.
@@ -39,7 +40,8 @@ impl MessageCoding {
         })
     }
 
-    /// Decompresses a message, and fails if it exceeds `max` bytes. No more than that is decompressed.
+    /// Decompresses a message, and fails if it exceeds `max` bytes. No more than that is
+    /// decompressed.
     pub(crate) fn unpack(self, packed: Bytes, max: usize) -> Result<Bytes, FrameError> {
         let source = &*packed;
         match self {

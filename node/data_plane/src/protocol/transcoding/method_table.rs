@@ -10,8 +10,9 @@ use std::{
     sync::Arc,
 };
 
-/// The paths of all methods, as a tree of their segments. Where several match, a literal segment wins over `*`, and `*` over `**`; after `**`,
-/// more segments win over fewer; a longer verb wins over a shorter one or none; otherwise the first in the files.
+/// The paths of all methods, as a tree of their segments. Where several match, a literal segment
+/// wins over `*`, and `*` over `**`; after `**`, more segments win over fewer; a longer verb wins
+/// over a shorter one or none; otherwise the first in the files.
 #[derive(Default)]
 pub(super) struct MethodTable {
     root: Node,
@@ -22,7 +23,8 @@ pub(super) struct MethodTable {
 struct Node {
     literals: BTreeMap<String, Node>,
     any: Option<Box<Node>>,
-    /// The subtrees for path templates that have `**` at this position, by the number of segments after it.
+    /// The subtrees for path templates that have `**` at this position, by the number of segments
+    /// after it.
     rest: BTreeMap<usize, Node>,
     /// The HTTP bindings of gRPC methods whose path templates end at this node of the tree.
     end: Vec<Entry>,
@@ -68,7 +70,8 @@ impl MethodTable {
         node.end.push(entry);
     }
 
-    /// Returns the gRPC method binding that matches an HTTP request, and the segments of the path without a custom verb such as `:search`.
+    /// Returns the gRPC method binding that matches an HTTP request, and the segments of the path
+    /// without a custom verb such as `:search`.
     pub(super) fn find<'p>(
         &self,
         method: &Method,

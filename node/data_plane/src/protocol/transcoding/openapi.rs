@@ -1,4 +1,5 @@
-//! Generates an OpenAPI document for the HTTP paths of a transcoded gRPC service, for use by callers and client generators.
+//! Generates an OpenAPI document for the HTTP paths of a transcoded gRPC service, for use by
+//! callers and client generators.
 
 use super::{
     Transcoder,
@@ -10,7 +11,8 @@ use prost_reflect::{EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, Messa
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// The nesting depth up to which message fields are listed as query parameters in the OpenAPI document.
+/// The nesting depth up to which message fields are listed as query parameters in the OpenAPI
+/// document.
 const PARAMETER_DEPTH: usize = 3;
 
 /// The protobuf message whose OpenAPI schema describes every error response of a gRPC service.
@@ -25,7 +27,8 @@ pub struct MethodPath {
 }
 
 impl Transcoder {
-    /// Lists the HTTP paths of all gRPC methods in file order. A method's default path is left out if it has others.
+    /// Lists the HTTP paths of all gRPC methods in file order. A method's default path is left out
+    /// if it has others.
     pub fn paths(&self) -> Vec<MethodPath> {
         let path = |binding: &&Binding| MethodPath {
             http_method: binding
@@ -183,7 +186,8 @@ fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
-/// Returns the comment above a definition in a `.proto` file, if the file's descriptor has source information.
+/// Returns the comment above a definition in a `.proto` file, if the file's descriptor has source
+/// information.
 fn comment(file: &FileDescriptor, path: &[i32]) -> Option<String> {
     let locations = &file
         .file_descriptor_proto()
@@ -317,7 +321,8 @@ impl Schemas {
         reference(values.full_name())
     }
 
-    /// Appends an OpenAPI parameter for each field of a protobuf message that may be set in the query string.
+    /// Appends an OpenAPI parameter for each field of a protobuf message that may be set in the
+    /// query string.
     fn parameters(
         &mut self,
         message: &MessageDescriptor,

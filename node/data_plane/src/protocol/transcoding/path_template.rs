@@ -1,4 +1,5 @@
-//! Parses the path templates of `google.api.http` rules, such as `/v1/{name=shelves/*}/books:search`.
+//! Parses the path templates of `google.api.http` rules, such as
+//! `/v1/{name=shelves/*}/books:search`.
 
 use config::percent;
 
@@ -20,23 +21,27 @@ pub(super) enum TemplateSegment {
     Rest,
 }
 
-/// A variable of a path template, such as `{name=shelves/*}`: the range of path segments that becomes the value of a protobuf field.
+/// A variable of a path template, such as `{name=shelves/*}`: the range of path segments that
+/// becomes the value of a protobuf field.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct TemplateCapture {
     /// The dotted path of the protobuf field that the variable sets, such as `book.name`.
     pub(super) field: String,
     first: SegmentPlace,
     end: SegmentPlace,
-    /// Whether this variable of the path template matches only one segment. Such a value is decoded completely; in others `%2F` stays.
+    /// Whether this variable of the path template matches only one segment. Such a value is decoded
+    /// completely; in others `%2F` stays.
     pub(super) is_single: bool,
 }
 
-/// A position between the segments of a URL path, at which a variable of a path template begins or ends.
+/// A position between the segments of a URL path, at which a variable of a path template begins or
+/// ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SegmentPlace {
     /// After this many segments from the start of the URL path.
     After(usize),
-    /// Before this many segments at the end of the URL path. What follows `**` is counted from the end.
+    /// Before this many segments at the end of the URL path. What follows `**` is counted from the
+    /// end.
     BeforeLast(usize),
 }
 
@@ -150,7 +155,8 @@ impl PathTemplate {
 }
 
 impl TemplateCapture {
-    /// Returns the percent-decoded value of this template variable, from the segments of a request's path. `None` if it is not UTF-8.
+    /// Returns the percent-decoded value of this template variable, from the segments of a
+    /// request's path. `None` if it is not UTF-8.
     pub(super) fn value(&self, segments: &[&str]) -> Option<String> {
         let captured = segments.get(self.range(segments)?)?;
         percent_decoded(
@@ -163,7 +169,8 @@ impl TemplateCapture {
         )
     }
 
-    /// Returns `path` with this capture's segments replaced by the escaped `value`. `segments` are those of `path` without its verb.
+    /// Returns `path` with this capture's segments replaced by the escaped `value`. `segments` are
+    /// those of `path` without its verb.
     pub(super) fn replaced(&self, path: &str, segments: &[&str], value: &str) -> Option<String> {
         let escaped = value
             .split('/')
@@ -197,7 +204,8 @@ impl TemplateCapture {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Escapes {
     All,
-    /// All percent escapes are decoded except `%2F`, because a slash divides the segments of the value.
+    /// All percent escapes are decoded except `%2F`, because a slash divides the segments of the
+    /// value.
     ButSlashes,
     /// All escapes are decoded and `+` is a space, as in a query.
     Form,

@@ -1,5 +1,5 @@
-//! Fetches protobuf definitions from an endpoint through `grpc.reflection.v1.ServerReflection`: the list of its gRPC services, the files
-//! that define them, and the imports of those files.
+//! Fetches protobuf definitions from an endpoint through `grpc.reflection.v1.ServerReflection`: the
+//! list of its gRPC services, the files that define them, and the imports of those files.
 
 use super::{
     definitions::built_in_file,
@@ -11,7 +11,8 @@ use bytes::Bytes;
 use prost_reflect::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The paths of gRPC server reflection. Older services know only the second, which has the same messages.
+/// The paths of gRPC server reflection. Older services know only the second, which has the same
+/// messages.
 pub(crate) const REFLECTION_PATHS: [&str; 2] = [
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
@@ -20,7 +21,8 @@ pub(crate) const REFLECTION_PATHS: [&str; 2] = [
 /// The size limit of a gRPC server reflection response, in bytes.
 pub(crate) const ANSWER_MAX: usize = 16 << 20;
 
-/// The most rounds of server reflection calls. Each brings a further level of imports, and most services send all at once.
+/// The most rounds of server reflection calls. Each brings a further level of imports, and most
+/// services send all at once.
 const ROUNDS_MAX: usize = 32;
 
 /// The package prefix of gRPC's own management services, which JSON callers do not need.
@@ -35,12 +37,14 @@ const LIST_SERVICES: u32 = 7;
 const FILE_PACKAGE: u32 = 2;
 const FILE_SERVICE: u32 = 6;
 
-/// The state of fetching definitions by server reflection. Each call sends several requests at once and gets as many responses.
+/// The state of fetching definitions by server reflection. Each call sends several requests at once
+/// and gets as many responses.
 pub(crate) struct ReflectionDialogue {
     /// Encoded descriptors of `.proto` files by file name, with the names of their imports.
     files: BTreeMap<String, (Vec<u8>, Vec<String>)>,
     rounds: usize,
-    /// The gRPC services that the configuration lists. If it lists none, those that the endpoint serves, once it has named them.
+    /// The gRPC services that the configuration lists. If it lists none, those that the endpoint
+    /// serves, once it has named them.
     services: Vec<String>,
 }
 
@@ -58,8 +62,8 @@ impl ReflectionDialogue {
         questions([(LIST_SERVICES, "*")])
     }
 
-    /// Reads the responses to a server reflection call, and returns the body of the next call. `None` once all files are known. `Err` says
-    /// what is missing.
+    /// Reads the responses to a server reflection call, and returns the body of the next call.
+    /// `None` once all files are known. `Err` says what is missing.
     pub(crate) fn answered(
         &mut self,
         answers: &[u8],
@@ -128,7 +132,8 @@ impl ReflectionDialogue {
         }
     }
 
-    /// An encoded `google.protobuf.FileDescriptorSet` of all files, with only the services that were asked for.
+    /// An encoded `google.protobuf.FileDescriptorSet` of all files, with only the services that
+    /// were asked for.
     pub(crate) fn into_descriptor_set(self) -> Vec<u8> {
         let mut set = Vec::new();
         for (file, _) in self.files.values() {
@@ -159,7 +164,8 @@ impl ReflectionDialogue {
         }
     }
 
-    /// Reads one reflection response. Returns `None` if it is malformed, and `Err` if it reports something as missing.
+    /// Reads one reflection response. Returns `None` if it is malformed, and `Err` if it reports
+    /// something as missing.
     fn read(&mut self, answer: &[u8], services: &mut Vec<String>) -> Option<Result<(), String>> {
         let mut rest = answer;
         while let Some((number, value)) = next_field(&mut rest).ok()? {

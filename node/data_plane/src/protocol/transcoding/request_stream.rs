@@ -1,7 +1,8 @@
 //! Translates a request body into gRPC messages one by one, as it arrives.
 //!
-//! A small body can expand greatly: messages may be compressed, and each also gets the fields from the path and the query. So a message is
-//! built only when it can be sent, not when its bytes arrive.
+//! A small body can expand greatly: messages may be compressed, and each also gets the fields from
+//! the path and the query. So a message is built only when it can be sent, not when its bytes
+//! arrive.
 
 use super::{
     CallRefusal, GrpcCall,
@@ -16,7 +17,8 @@ use bytes::Bytes;
 use http::HeaderValue;
 use prost_reflect::{Kind, MessageDescriptor};
 
-/// The bytes reserved in a gRPC message for the protobuf keys and lengths around a piece of a raw request body.
+/// The bytes reserved in a gRPC message for the protobuf keys and lengths around a piece of a raw
+/// request body.
 const PIECE_OVERHEAD: usize = 32;
 
 /// Translates a request body into gRPC messages piece by piece, as it arrives.
@@ -100,7 +102,8 @@ impl RequestStream {
         Self::new(BodyForm::Grpc(MessageLengths::new(message_max)))
     }
 
-    /// Supplies the next bytes of the request body. Call it only once [`Self::next`] has used up the previous ones.
+    /// Supplies the next bytes of the request body. Call it only once [`Self::next`] has used up
+    /// the previous ones.
     pub(crate) fn push(&mut self, data: Bytes) {
         self.unread = data;
     }
@@ -114,7 +117,8 @@ impl RequestStream {
         self.has_ended
     }
 
-    /// Returns the next batch of length-prefixed gRPC messages. `None` if there are none until more of the request body has arrived.
+    /// Returns the next batch of length-prefixed gRPC messages. `None` if there are none until more
+    /// of the request body has arrived.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, CallRefusal> {
         if let BodyForm::Grpc(lengths) = &mut self.form {
             let data = std::mem::take(&mut self.unread);
@@ -139,7 +143,8 @@ impl RequestStream {
         Ok((!framed.is_empty()).then(|| framed.into()))
     }
 
-    /// Appends the next gRPC message if one is complete, and returns the number of input bytes that it was made from.
+    /// Appends the next gRPC message if one is complete, and returns the number of input bytes that
+    /// it was made from.
     fn append_next(&mut self, to: &mut Vec<u8>) -> Result<Option<usize>, CallRefusal> {
         let has_none = self.has_ended && self.count == 0;
         match &mut self.form {

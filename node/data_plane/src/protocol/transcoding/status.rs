@@ -92,7 +92,8 @@ impl GrpcStatus {
         details
     }
 
-    /// Takes the status out of trailers, or out of the head of a response without messages. `None` if there is none.
+    /// Takes the status out of trailers, or out of the head of a response without messages. `None`
+    /// if there is none.
     pub(crate) fn take(headers: &mut HeaderMap) -> Option<Self> {
         let code = headers.remove(&CODE)?;
         let mut take = |name| {
@@ -135,7 +136,8 @@ impl GrpcStatus {
         StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
-    /// Returns the gRPC status as JSON, with its details. The content of a detail of an unknown type is written as base64.
+    /// Returns the gRPC status as JSON, with its details. The content of a detail of an unknown
+    /// type is written as base64.
     pub(super) fn to_json(&self, pool: &DescriptorPool, options: WriteOptions) -> Vec<u8> {
         let mut json = format!(
             "{{\"code\":{},\"message\":{},\"details\":[",

@@ -87,7 +87,8 @@ fn messages(call: &GrpcCall, framed: &[u8]) -> Vec<Json> {
     found
 }
 
-/// Returns the HTTP response for a successful unary gRPC call in which the endpoint has sent `data`.
+/// Returns the HTTP response for a successful unary gRPC call in which the endpoint has sent
+/// `data`.
 fn single_answer(call: &GrpcCall, data: &[u8]) -> Result<WholeAnswer, BadAnswer> {
     let mut message = call.single_message(None);
     message.push(data)?;
@@ -459,7 +460,8 @@ fn unknown_fields_are_ignored_by_choice() {
     );
 }
 
-/// Tests the rules of <https://protobuf.dev/programming-guides/json/>. The last column is the JSON expected after a round trip.
+/// Tests the rules of <https://protobuf.dev/programming-guides/json/>. The last column is the JSON
+/// expected after a round trip.
 #[test]
 fn fields_are_written_in_json_as_proto3_maps_them() {
     let shop = shop(&settings());

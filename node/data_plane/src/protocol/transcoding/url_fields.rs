@@ -9,11 +9,13 @@ use super::{
 use prost_reflect::FieldDescriptor;
 use std::collections::HashMap;
 
-/// The message fields from a request's path and query. They are appended to every message, so that they override the body.
+/// The message fields from a request's path and query. They are appended to every message, so that
+/// they override the body.
 #[derive(Default)]
 pub(super) struct UrlFields {
     pub(super) encoded: Vec<u8>,
-    /// Whether the caller has set the update mask (`FieldMask`), which lists the fields that a PATCH changes.
+    /// Whether the caller has set the update mask (`FieldMask`), which lists the fields that a
+    /// PATCH changes.
     pub(super) has_mask: bool,
 }
 
@@ -76,7 +78,8 @@ impl GrpcCall {
         Ok(())
     }
 
-    /// Whether two query parameter names refer to the same protobuf field, or one to a part of the other, as `flag.value` does for `flag`.
+    /// Whether two query parameter names refer to the same protobuf field, or one to a part of the
+    /// other, as `flag.value` does for `flag`.
     pub(crate) fn is_same_field(&self, one: &str, other: &str) -> bool {
         let input = self.binding.method.input();
         let [(one, own_key), (other, other_key)] = [one, other].map(with_key);
@@ -105,7 +108,8 @@ impl GrpcCall {
     }
 }
 
-/// Splits a query parameter name such as `labels[key]` into the field path and the map key, if it has one.
+/// Splits a query parameter name such as `labels[key]` into the field path and the map key, if it
+/// has one.
 fn with_key(name: &str) -> (&str, Option<&str>) {
     name.strip_suffix(']')
         .and_then(|name| name.split_once('['))
@@ -130,12 +134,15 @@ pub(crate) fn usual_json_name(name: &str) -> String {
         .collect()
 }
 
-/// Tracks which member of each protobuf `oneof` the query has set. If it set two, the service would see only the later one.
+/// Tracks which member of each protobuf `oneof` the query has set. If it set two, the service would
+/// see only the later one.
 #[derive(Default)]
 struct Choices {
-    /// An id for each nested protobuf message, by the id of its parent message and its field number there. The outermost has 0.
+    /// An id for each nested protobuf message, by the id of its parent message and its field number
+    /// there. The outermost has 0.
     messages: HashMap<(usize, u32), usize>,
-    /// The field that is set in each protobuf `oneof`, by the id of its message and the index of the `oneof`.
+    /// The field that is set in each protobuf `oneof`, by the id of its message and the index of
+    /// the `oneof`.
     chosen: HashMap<(usize, i32), FieldDescriptor>,
 }
 

@@ -1,4 +1,5 @@
-//! Reads and writes the protobuf wire format, in which each field has a number, a wire type and a value.
+//! Reads and writes the protobuf wire format, in which each field has a number, a wire type and a
+//! value.
 
 use super::editions::lacks_value;
 use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind};
@@ -39,7 +40,8 @@ pub(super) fn next_field<'d>(
     Ok(Some((number, value)))
 }
 
-/// Consumes `data` up to the end of the open protobuf group with this field number, and returns the group's encoded fields.
+/// Consumes `data` up to the end of the open protobuf group with this field number, and returns the
+/// group's encoded fields.
 #[cold]
 fn take_group<'d>(number: u32, data: &mut &'d [u8]) -> Result<&'d [u8], Malformed> {
     let (whole, mut length, mut open) = (*data, 0, vec![number]);
@@ -55,7 +57,8 @@ fn take_group<'d>(number: u32, data: &mut &'d [u8]) -> Result<&'d [u8], Malforme
     Ok(&whole[..length])
 }
 
-/// Takes one protobuf field off `data`, and returns its number and value. A group's start gives an empty group, and its end `None`.
+/// Takes one protobuf field off `data`, and returns its number and value. A group's start gives an
+/// empty group, and its end `None`.
 #[inline(always)]
 fn field<'d>(data: &mut &'d [u8]) -> Result<(u32, Option<WireValue<'d>>), Malformed> {
     let key = varint(data)?;
@@ -94,7 +97,8 @@ fn varint(data: &mut &[u8]) -> Result<u64, Malformed> {
     prost::encoding::decode_varint(data).map_err(|_| Malformed)
 }
 
-/// Returns all values of the field number `wanted` in an encoded protobuf message. The field is a string, bytes or a message.
+/// Returns all values of the field number `wanted` in an encoded protobuf message. The field is a
+/// string, bytes or a message.
 pub(super) fn parts(mut message: &[u8], wanted: u32) -> Result<Vec<&[u8]>, Malformed> {
     let mut found = Vec::new();
     while let Some((number, value)) = next_field(&mut message)? {
@@ -105,7 +109,8 @@ pub(super) fn parts(mut message: &[u8], wanted: u32) -> Result<Vec<&[u8]>, Malfo
     Ok(found)
 }
 
-/// Returns the last value of a string, bytes or message field, which is the one that counts if the field is not repeated.
+/// Returns the last value of a string, bytes or message field, which is the one that counts if the
+/// field is not repeated.
 pub(super) fn last_part(message: &[u8], wanted: u32) -> Result<Option<&[u8]>, Malformed> {
     Ok(parts(message, wanted)?.pop())
 }
@@ -125,7 +130,8 @@ pub(super) fn next_packed<'d>(
     }))
 }
 
-/// The protobuf wire type of a field of this kind. It is part of the field's key and determines how the value's length is found.
+/// The protobuf wire type of a field of this kind. It is part of the field's key and determines how
+/// the value's length is found.
 fn wire_type(kind: &Kind) -> u8 {
     match kind {
         Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => 1,
@@ -150,7 +156,8 @@ pub(super) fn write_bytes(number: u32, value: &[u8], to: &mut Vec<u8>) {
     to.extend_from_slice(value);
 }
 
-/// Begins the message that is the value of a field, with its key. The result is for [`end_message`].
+/// Begins the message that is the value of a field, with its key. The result is for
+/// [`end_message`].
 pub(super) fn begin_message(field: &FieldDescriptor, to: &mut Vec<u8>) -> usize {
     if field.is_group() {
         prost::encoding::encode_varint(u64::from(field.number()) << 3 | GROUP_BEGIN, to);
@@ -168,7 +175,8 @@ pub(super) fn end_message(field: &FieldDescriptor, begin: usize, to: &mut Vec<u8
     }
 }
 
-/// Begins a length-delimited protobuf value by reserving a byte for its length. Pass the returned offset to [`end_length`].
+/// Begins a length-delimited protobuf value by reserving a byte for its length. Pass the returned
+/// offset to [`end_length`].
 pub(super) fn begin_length(to: &mut Vec<u8>) -> usize {
     to.push(0);
     to.len()
@@ -253,7 +261,8 @@ impl Scalar {
         (short.is_finite() || !value.is_finite()).then(|| Self::Fixed32(short.to_bits()))
     }
 
-    /// Parses a value from a path, a query or a map key. `Err` describes what was expected, such as "a number".
+    /// Parses a value from a path, a query or a map key. `Err` describes what was expected, such as
+    /// "a number".
     pub(super) fn from_text(kind: &Kind, text: &str) -> Result<Self, String> {
         let expected = match kind {
             Kind::String => return Ok(Self::Bytes(text.as_bytes().to_vec())),
@@ -297,8 +306,8 @@ pub(super) fn enum_number(values: &EnumDescriptor, name: &str) -> Option<i32> {
     values.get_value_by_name(name).map(|value| value.number())
 }
 
-/// Parses an integer that may be written with a fraction or an exponent, such as `1.5e3`. The value is never converted to a floating-point
-/// number, which has only 53 bits of precision.
+/// Parses an integer that may be written with a fraction or an exponent, such as `1.5e3`. The value
+/// is never converted to a floating-point number, which has only 53 bits of precision.
 pub(super) fn whole(text: &str) -> Option<i128> {
     if let Ok(value) = text.parse() {
         return Some(value);
@@ -340,7 +349,8 @@ pub(super) enum WellKnown {
     Value,
     List,
     Empty,
-    /// A wrapper type such as `google.protobuf.Int32Value`: a message around one scalar, so that the scalar can be absent.
+    /// A wrapper type such as `google.protobuf.Int32Value`: a message around one scalar, so that
+    /// the scalar can be absent.
     Wrapper,
     /// The protobuf types that are strings in JSON: `Timestamp`, `Duration` and `FieldMask`.
     Text,

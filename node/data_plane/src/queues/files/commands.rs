@@ -9,7 +9,8 @@ impl QueueFiles {
         if is_dead { &self.dead } else { &self.waiting }.end()
     }
 
-    /// Reads the next dead letters, or waiting messages, without removing them. Also returns the position to continue from.
+    /// Reads the next dead letters, or waiting messages, without removing them. Also returns the
+    /// position to continue from.
     pub(crate) fn look(
         &mut self,
         is_dead: bool,
@@ -31,8 +32,8 @@ impl QueueFiles {
         ))
     }
 
-    /// Replays or discards one chunk of the dead letters between `from` and `end`, or only the one with `id` among them. Returns their
-    /// number and the position to continue from.
+    /// Replays or discards one chunk of the dead letters between `from` and `end`, or only the one
+    /// with `id` among them. Returns their number and the position to continue from.
     pub(in crate::queues) fn take_dead(
         &mut self,
         (from, end): (Position, Position),
@@ -67,8 +68,9 @@ impl QueueFiles {
         Ok((letters.len() as u64, next))
     }
 
-    /// Deletes one chunk of the waiting messages between `from` and `end`, or only the one with `id` among them. Returns their number and
-    /// the position to continue from. A message that is being delivered may still reach its service.
+    /// Deletes one chunk of the waiting messages between `from` and `end`, or only the one with
+    /// `id` among them. Returns their number and the position to continue from. A message that is
+    /// being delivered may still reach its service.
     pub(in crate::queues) fn remove_waiting(
         &mut self,
         (from, end): (Position, Position),
@@ -84,7 +86,8 @@ impl QueueFiles {
         Ok((messages.len() as u64, next))
     }
 
-    /// Stores messages moved from another queue, without checking for duplicate ids. Returns `false` if they would exceed the limit `size`.
+    /// Stores messages moved from another queue, without checking for duplicate ids. Returns
+    /// `false` if they would exceed the limit `size`.
     pub(crate) fn take_over(
         &mut self,
         is_dead: bool,
@@ -123,8 +126,8 @@ impl QueueFiles {
         Ok(true)
     }
 
-    /// Removes messages that were moved to another queue, and subtracts them from this queue's count of accepted messages, because the
-    /// other queue counts them now.
+    /// Removes messages that were moved to another queue, and subtracts them from this queue's
+    /// count of accepted messages, because the other queue counts them now.
     pub(crate) fn hand_over(&mut self, is_dead: bool, positions: &[Position]) -> io::Result<()> {
         for at in positions {
             // It may have been delivered or deleted meanwhile.

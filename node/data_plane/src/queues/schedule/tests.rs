@@ -4,7 +4,8 @@ use cluster::World as _;
 
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Builds a schedule with one message for each entry of `groups`, where 0 means no group. A message's id is its position.
+/// Builds a schedule with one message for each entry of `groups`, where 0 means no group. A
+/// message's id is its position.
 fn schedule_of(groups: impl IntoIterator<Item = u64>) -> (Schedule, Instant) {
     let mut schedule = Schedule::default();
     for (offset, group) in (0..).zip(groups) {

@@ -4,12 +4,13 @@ use api::auth::AuditedValue;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// The size limit of a list in an audit log entry, as JSON. A longer list is replaced by its number of items, because the entry has to fit
-/// into a replicated record.
+/// The size limit of a list in an audit log entry, as JSON. A longer list is replaced by its number
+/// of items, because the entry has to fit into a replicated record.
 const VALUE_MAX: usize = 500;
 
-/// What an admin command has changed, for the audit log, as JSON such as `{"plan": {"from": "silver", "to": "gold"}}`. Values without
-/// `from` and `to` only describe the command.
+/// What an admin command has changed, for the audit log, as JSON such as
+/// `{"plan": {"from": "silver", "to": "gold"}}`. Values without `from` and `to` only describe the
+/// command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AuditChanges(pub(super) Map<String, Value>);
 
@@ -21,7 +22,8 @@ impl AuditChanges {
         )]))
     }
 
-    /// Describes an admin command for the audit log by one value, if its changes are too many to list.
+    /// Describes an admin command for the audit log by one value, if its changes are too many to
+    /// list.
     pub fn summary(name: &str, value: impl Into<Value>) -> Self {
         Self(Map::new()).with(name, value)
     }
@@ -40,8 +42,8 @@ impl AuditChanges {
         self
     }
 
-    /// Compares the named `members` of two JSON objects, and returns the old and new values of those that differ, or `None` if none does. A
-    /// missing member equals an empty one.
+    /// Compares the named `members` of two JSON objects, and returns the old and new values of
+    /// those that differ, or `None` if none does. A missing member equals an empty one.
     pub(crate) fn between(before: &Value, after: &Value, members: &[&str]) -> Option<Self> {
         let value = |of: &Value, name: &str| match &of[name] {
             Value::String(text) if text.is_empty() => Value::Null,

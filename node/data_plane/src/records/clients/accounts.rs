@@ -1,5 +1,5 @@
-//! The API keys that callers manage themselves. An account is a client whose name is a hash of an issuer and a subject, so every node
-//! derives the same one, and no caller can choose it.
+//! The API keys that callers manage themselves. An account is a client whose name is a hash of an
+//! issuer and a subject, so every node derives the same one, and no caller can choose it.
 
 use super::{
     ACCOUNT_PREFIX, AppliedChange, ChangeContext, ChangeError, OVERLAP, changes, client_for,
@@ -19,7 +19,8 @@ use aws_lc_rs::digest;
 use config::{ACCOUNT_NAME_CLAIMS, AccountPolicy, TokenIssuer, entra_tenant, unix_millis};
 use std::sync::Arc;
 
-/// The most keys that one account gets within a day, because the record of a revoked key is kept for long.
+/// The most keys that one account gets within a day, because the record of a revoked key is kept
+/// for long.
 const NEW_KEYS_MAX: usize = 20;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 

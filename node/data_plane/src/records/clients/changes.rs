@@ -16,7 +16,8 @@ const LIST_MAX: usize = 64;
 pub(super) const NOTE_MAX: usize = 1_000;
 /// Longest `ref` of a client, in characters.
 const REFERENCE_MAX: usize = 255;
-/// The size limit of a client's attributes as JSON, in bytes. An audit log entry has them twice, and has to fit into a record.
+/// The size limit of a client's attributes as JSON, in bytes. An audit log entry has them twice,
+/// and has to fit into a record.
 const ATTRIBUTES_MAX: usize = 2_048;
 
 pub(super) fn changed_terms(

@@ -1,12 +1,14 @@
 //! Imports API keys that were issued by another gateway (the source), in batches.
 //!
-//! Each batch describes the desired state of some keys from one source. Only differences are written, so an import can be repeated at any
-//! time. An import never changes keys from another source and never overrides an operator: a key that an operator has revoked or disabled
-//! stays that way. A key that is blocked at its source is disabled until a later import enables it.
+//! Each batch describes the desired state of some keys from one source. Only differences are
+//! written, so an import can be repeated at any time. An import never changes keys from another
+//! source and never overrides an operator: a key that an operator has revoked or disabled stays
+//! that way. A key that is blocked at its source is disabled until a later import enables it.
 //!
-//! A key has one record for each pepper (hashing secret) that it was imported with, because its id depends on the pepper. Importing the key
-//! again after a rotation by hand moves it to a new record, so that the old pepper can be removed. After `shoal cluster rotate`, it
-//! keeps its record.
+//! A key has one record for each pepper (hashing secret) that it was imported with, because its id
+//! depends on the pepper. Importing the key again after a rotation by hand moves it to a new
+//! record, so that the old pepper can be removed. After `shoal cluster rotate`, it keeps its
+//! record.
 
 use api::clients::import::IMPORTED_AT_ONCE;
 use config::unix_millis;
@@ -36,8 +38,9 @@ use std::{
     time::SystemTime,
 };
 
-/// An import treats two expiry times of an API key as equal if they differ by less than this, in milliseconds. Kong exports the remaining
-/// seconds, so the computed time varies a little between imports.
+/// An import treats two expiry times of an API key as equal if they differ by less than this, in
+/// milliseconds. Kong exports the remaining seconds, so the computed time varies a little between
+/// imports.
 const EXPIRY_TOLERANCE: u64 = 60_000;
 
 /// What an import of API keys would write, and what it does to each key.
@@ -52,8 +55,8 @@ pub struct ImportPlan {
 #[derive(Clone)]
 enum KeyOwner {
     Client(RecordId),
-    /// The client of this name was revoked, and no newer one has the name. An import does not create it again, because an operator wanted
-    /// it gone.
+    /// The client of this name was revoked, and no newer one has the name. An import does not
+    /// create it again, because an operator wanted it gone.
     Revoked,
 }
 
@@ -67,7 +70,8 @@ struct Planner<'a> {
     named: BTreeSet<String>,
 }
 
-/// Compares a batch of API keys to import with the stored records, and returns the edits needed without writing them.
+/// Compares a batch of API keys to import with the stored records, and returns the edits needed
+/// without writing them.
 pub fn plan(
     records: &ReplicatedRecords,
     import: KeyImport,
@@ -184,7 +188,8 @@ impl Planner<'_> {
             .find_map(|record| Some(HeldKey::new(record).proof?.client))
     }
 
-    /// Finds the client of an imported API key, or creates it, and updates its `ref` (its id in another system).
+    /// Finds the client of an imported API key, or creates it, and updates its `ref` (its id in
+    /// another system).
     fn owner(
         &mut self,
         key: &KeyToImport,
@@ -414,7 +419,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Builds the data that verifies an imported API key, under the pepper (hashing secret) for new keys.
+    /// Builds the data that verifies an imported API key, under the pepper (hashing secret) for new
+    /// keys.
     fn proof(
         &self,
         target: &ImportedApiKey,
@@ -443,7 +449,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Refuses an API key that the import batch has named before, because only one change of a replicated record can be written at once.
+    /// Refuses an API key that the import batch has named before, because only one change of a
+    /// replicated record can be written at once.
     fn check_first(&mut self, ids: &[String]) -> Result<(), ChangeError> {
         let is_first = ids.iter().all(|id| !self.named.contains(id));
         self.named.extend(ids.iter().cloned());
@@ -514,7 +521,8 @@ impl Planner<'_> {
 
 /// The decoded record of a stored API key.
 struct HeldKey {
-    /// The data that verifies the API key. `None` if the key was revoked and only its revocation is left.
+    /// The data that verifies the API key. `None` if the key was revoked and only its revocation is
+    /// left.
     proof: Option<ApiKeyProof>,
     terms: ApiKeyTerms,
     record: Record,

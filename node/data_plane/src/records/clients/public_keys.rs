@@ -1,4 +1,5 @@
-//! Manages the public keys of clients that authenticate with signed JWT assertions instead of a client secret (RFC 7523).
+//! Manages the public keys of clients that authenticate with signed JWT assertions instead of a
+//! client secret (RFC 7523).
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, apply_edits, changed_client, check_may_change,
@@ -14,13 +15,15 @@ use cluster::replica::{RecordEdit, RecordKind};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The size limit of a client's public keys as submitted, in bytes. The client's replicated record has room for twice as much.
+/// The size limit of a client's public keys as submitted, in bytes. The client's replicated record
+/// has room for twice as much.
 const LENGTH_MAX: usize = 8 * 1024;
 
 /// The members of a JSON Web Key that hold private or secret key material (RFC 7518).
 const PRIVATE: [&str; 8] = ["d", "p", "q", "dp", "dq", "qi", "oth", "k"];
 
-/// Stores the public keys of a client in place of earlier ones, and creates the client if there is none.
+/// Stores the public keys of a client in place of earlier ones, and creates the client if there is
+/// none.
 pub fn set_public_keys(
     records: &ReplicatedRecords,
     client: &str,
@@ -76,7 +79,8 @@ pub fn remove_public_keys(
     apply_edits(records, edits, before.id, changed_client)
 }
 
-/// Validates public keys in PEM or JWKS, and returns the string to store. The error says what is wrong and quotes nothing.
+/// Validates public keys in PEM or JWKS, and returns the string to store. The error says what is
+/// wrong and quotes nothing.
 fn check(text: &str) -> Result<Arc<str>, String> {
     let text = text.trim_start_matches('\u{feff}').trim();
     let wrong = |why: &str| {

@@ -18,11 +18,12 @@ use cluster::replica::{LostEdit, Record, RecordGroup, RecordKind};
 use serde_json::{Map, Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The JSON fields of replicated records that the admin API and the command line never show: what verifies API keys and passwords, and
-/// encrypted keys.
+/// The JSON fields of replicated records that the admin API and the command line never show: what
+/// verifies API keys and passwords, and encrypted keys.
 const HIDDEN: [&str; 3] = ["hash", "wish", "sealed"];
 
-/// Describes an API key for the admin API. Returns `None` if the record no longer has the key's data, as when only its revocation is left.
+/// Describes an API key for the admin API. Returns `None` if the record no longer has the key's
+/// data, as when only its revocation is left.
 pub fn key_report(records: &ReplicatedRecords, record: &Record) -> Option<ApiKeyReport> {
     let proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
     let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
@@ -116,7 +117,8 @@ pub fn user_report(record: &Record) -> Option<UserReport> {
     })
 }
 
-/// Returns the part of a client's record that holds its password hash, or `None` if the client has no password.
+/// Returns the part of a client's record that holds its password hash, or `None` if the client has
+/// no password.
 pub(super) fn user_password(record: &Record) -> Option<&RecordGroup> {
     let has_password = |group: &&RecordGroup| {
         from_json(Some(&group.content))
@@ -194,7 +196,8 @@ pub fn record_json(record: &Record) -> Value {
     })
 }
 
-/// Returns edits of clients and API keys that lost against a concurrent edit of another node, the latest first.
+/// Returns edits of clients and API keys that lost against a concurrent edit of another node, the
+/// latest first.
 pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
     records.with_replica(|replica| {
         let one = |lost: &LostEdit| {
@@ -230,8 +233,8 @@ pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
     })
 }
 
-/// Returns one part of a client's or API key's replicated record as JSON for the list of conflicting edits. A password shows only when it
-/// was set; a key's hash is not shown.
+/// Returns one part of a client's or API key's replicated record as JSON for the list of
+/// conflicting edits. A password shows only when it was set; a key's hash is not shown.
 fn group_json(kind: RecordKind, number: u32, group: &RecordGroup) -> Option<Value> {
     match (kind, number) {
         (RecordKind::CLIENT, USER_PASSWORD_GROUP) => {

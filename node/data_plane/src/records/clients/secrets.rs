@@ -1,4 +1,5 @@
-//! Manages client secrets, which clients exchange for tokens at `/auth`. They are stored as API keys, but no route accepts them.
+//! Manages client secrets, which clients exchange for tokens at `/auth`. They are stored as API
+//! keys, but no route accepts them.
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, check_may_change, client_for, first, format_date,
@@ -13,12 +14,13 @@ use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
 use config::unix_millis;
 use std::{sync::Arc, time::Duration};
 
-/// The label that a client secret has in its text where an API key names its environment (`ENV`). API keys may have this label too, so the
-/// stored record says which is a secret.
+/// The label that a client secret has in its text where an API key names its environment (`ENV`).
+/// API keys may have this label too, so the stored record says which is a secret.
 const SECRET_ENV: &str = "secret";
 
-/// Creates a secret for a client, and the client if there is none. It takes over the settings, such as scopes, of the secret that it
-/// replaces, except for what `change` changes. The old one stays valid for `overlap`.
+/// Creates a secret for a client, and the client if there is none. It takes over the settings, such
+/// as scopes, of the secret that it replaces, except for what `change` changes. The old one stays
+/// valid for `overlap`.
 pub fn renew_secret(
     records: &ReplicatedRecords,
     client: &str,

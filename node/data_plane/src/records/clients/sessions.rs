@@ -1,7 +1,8 @@
 //! Manages the session tokens that users get when they sign in to the admin API.
 //!
-//! These are operator tokens that belong to a user's record, so they are refused whenever the user is. Each node reuses a fixed number of
-//! token records per user, so that a program that signs in every second does not fill the cluster's record storage.
+//! These are operator tokens that belong to a user's record, so they are refused whenever the user
+//! is. Each node reuses a fixed number of token records per user, so that a program that signs in
+//! every second does not fill the cluster's record storage.
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, first, store_key,
@@ -26,8 +27,8 @@ const LASTS: Duration = Duration::from_secs(12 * 60 * 60);
 /// The most valid admin API sign-in tokens of one user on one node. A further one ends the oldest.
 const TOKENS_MAX: u32 = 32;
 
-/// How many token ids a sign-in to the admin API tries in search of a free one. More than [`TOKENS_MAX`], because the id of a token that
-/// was revoked by hand cannot be used again.
+/// How many token ids a sign-in to the admin API tries in search of a free one. More than
+/// [`TOKENS_MAX`], because the id of a token that was revoked by hand cannot be used again.
 const RECORDS_MAX: u32 = 1_000;
 
 /// Creates an admin API sign-in token for a user whose password has just been verified.
@@ -60,8 +61,9 @@ pub fn sign_in(
     )
 }
 
-/// Chooses the id for a user's new sign-in token: an unused id or that of an expired token, or else that of the oldest token. Nodes use
-/// different ids, so that they do not replace each other's tokens while they are disconnected.
+/// Chooses the id for a user's new sign-in token: an unused id or that of an expired token, or else
+/// that of the oldest token. Nodes use different ids, so that they do not replace each other's
+/// tokens while they are disconnected.
 fn free_id(records: &ReplicatedRecords, user: RecordId) -> Result<ApiKeyId, ChangeError> {
     let mut oldest: Option<(u64, ApiKeyId)> = None;
     let mut valid = 0;

@@ -22,7 +22,8 @@ impl Fixture {
         Self(records)
     }
 
-    /// Gives a command as an operator with or without the role `admin`. Returns the response, or whether the role is missing.
+    /// Gives a command as an operator with or without the role `admin`. Returns the response, or
+    /// whether the role is missing.
     fn command<T: Serialize>(
         &self,
         is_admin: bool,

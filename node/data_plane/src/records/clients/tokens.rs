@@ -1,4 +1,5 @@
-//! Manages operators' tokens for the admin API. They are stored as API keys, but no route accepts them.
+//! Manages operators' tokens for the admin API. They are stored as API keys, but no route accepts
+//! them.
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, PEER, apply_edits, changed_key, end_of, first,
@@ -14,12 +15,13 @@ use cluster::replica::{Record, RecordId, RecordKind};
 use config::AdminRole;
 use std::sync::Arc;
 
-/// The scope prefix of an operator token that may change only some configuration documents. Instead of the scope `config-admin`, the token
-/// has one such scope for each document name pattern, so a shoal release without this feature grants nothing for these scopes.
+/// The scope prefix of an operator token that may change only some configuration documents. Instead
+/// of the scope `config-admin`, the token has one such scope for each document name pattern, so a
+/// shoal release without this feature grants nothing for these scopes.
 pub const CONFINED_SCOPE: &str = "config-admin:";
 
-/// Creates an admin API token for an operator, whose roles are the scopes of the token. With `documents`, it may change only those
-/// configuration documents.
+/// Creates an admin API token for an operator, whose roles are the scopes of the token. With
+/// `documents`, it may change only those configuration documents.
 pub fn create_token(
     records: &ReplicatedRecords,
     name: &str,
@@ -62,8 +64,8 @@ pub fn create_token(
     )
 }
 
-/// Returns the placeholder owner id for an admin API token that belongs to no user. Names of clients have no slash, so no client has this
-/// id.
+/// Returns the placeholder owner id for an admin API token that belongs to no user. Names of
+/// clients have no slash, so no client has this id.
 pub(super) fn token_owner(name: &str) -> RecordId {
     RecordId::of(
         RecordKind::CLIENT,
@@ -71,7 +73,8 @@ pub(super) fn token_owner(name: &str) -> RecordId {
     )
 }
 
-/// Refuses an operator name that is reserved, because the audit log uses it for the token in `[admin]` or for other nodes.
+/// Refuses an operator name that is reserved, because the audit log uses it for the token in
+/// `[admin]` or for other nodes.
 pub(super) fn check_operator_name(name: &str) -> Result<(), ChangeError> {
     if [OPERATOR_ENV, PEER].contains(&name) {
         return Err(ChangeError::Invalid(format!(
@@ -95,7 +98,8 @@ pub fn revoke_token(
     )
 }
 
-/// Returns all operator tokens, sorted by name. Users' sign-in tokens are omitted once they are no longer valid.
+/// Returns all operator tokens, sorted by name. Users' sign-in tokens are omitted once they are no
+/// longer valid.
 pub fn tokens(records: &ReplicatedRecords) -> Vec<ApiKeyReport> {
     let is_listed =
         |record: &Record| is_operators(record) && !sessions::is_over(record, records.wall());

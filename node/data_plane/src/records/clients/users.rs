@@ -1,5 +1,5 @@
-//! Manages users, which are clients with a password. A user can exchange the password for tokens at `/auth`, and may be an operator of the
-//! admin API.
+//! Manages users, which are clients with a password. A user can exchange the password for tokens at
+//! `/auth`, and may be an operator of the admin API.
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, ClientNameStatus, apply_edits, client_for,
@@ -25,8 +25,8 @@ use std::sync::Arc;
 pub struct HashedPassword(String);
 
 impl HashedPassword {
-    /// Hashes a new password. Takes some milliseconds, so it must not run on a thread that serves requests. The error states the rules for
-    /// passwords.
+    /// Hashes a new password. Takes some milliseconds, so it must not run on a thread that serves
+    /// requests. The error states the rules for passwords.
     pub fn of(records: &ReplicatedRecords, password: &str) -> Result<Self, ChangeError> {
         hash_password(password, records.chance())
             .map(Self)
@@ -75,8 +75,8 @@ pub fn create(
     apply_edits(records, vec![edit], id, changed_user)
 }
 
-/// Changes a user. `password` is the hash of the new password, if `change` sets one. Setting a password turns a client without one into a
-/// user.
+/// Changes a user. `password` is the hash of the new password, if `change` sets one. Setting a
+/// password turns a client without one into a user.
 pub fn change(
     records: &ReplicatedRecords,
     name: &str,

@@ -1,4 +1,5 @@
-//! Looks up an API key or a client's secret: which client it belongs to, and why and since when it is refused.
+//! Looks up an API key or a client's secret: which client it belongs to, and why and since when it
+//! is refused.
 
 use super::format_date;
 use crate::records::ReplicatedRecords;
@@ -7,7 +8,8 @@ use api::clients::keys::ApiKeyVerdict;
 use cluster::replica::Replica;
 use std::time::SystemTime;
 
-/// Checks an API key or a client's secret for an operator. A refused key is described only if the complete key was given.
+/// Checks an API key or a client's secret for an operator. A refused key is described only if the
+/// complete key was given.
 pub fn verify_key(records: &ReplicatedRecords, secret: &[u8]) -> ApiKeyVerdict {
     let (keys, wall) = (&records.keys, records.wall());
     let found = match keys.authenticate(secret, wall) {
@@ -61,7 +63,8 @@ fn since(replica: &Replica, key: &ApiKey, reason: KeyRefusal) -> Option<SystemTi
             let ended = replica
                 .get(key.id.record_id())
                 .and_then(|record| Some(record.end.as_ref()?.stamp.wall_time()));
-            // A key that another node created while its client was revoked has no end of its own, and ended with the client.
+            // A key that another node created while its client was revoked has no end of its own,
+            // and ended with the client.
             ended.or_else(|| {
                 Some(
                     super::find_client(replica, &key.client.name)?

@@ -1,4 +1,5 @@
-//! Hashes and verifies passwords with Argon2id. Hashes are stored in the standard PHC string format.
+//! Hashes and verifies passwords with Argon2id. Hashes are stored in the standard PHC string
+//! format.
 
 use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier};
 use icu_normalizer::ComposingNormalizerBorrowed;
@@ -9,16 +10,18 @@ const LENGTH_MIN: usize = 8;
 /// The maximum length of a password, in bytes.
 const LENGTH_MAX: usize = 256;
 
-/// The limit on the memory cost of a stored Argon2 hash, in KiB; `PASSES_MAX` limits its passes. Without them, checking a password could
-/// take any amount of memory and time. shoal's own hashes use 19 MiB and 2 passes.
+/// The limit on the memory cost of a stored Argon2 hash, in KiB; `PASSES_MAX` limits its passes.
+/// Without them, checking a password could take any amount of memory and time. shoal's own hashes
+/// use 19 MiB and 2 passes.
 const MEMORY_MAX_KIB: u32 = 128 * 1024;
 const PASSES_MAX: u32 = 8;
 
-/// A dummy password hash. It is checked where a login has no real hash, so that the login takes as long as with one. Nobody knows a
-/// password that has this hash.
+/// A dummy password hash. It is checked where a login has no real hash, so that the login takes as
+/// long as with one. Nobody knows a password that has this hash.
 pub(super) const STAND_IN: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
-/// Hashes a new password, which takes about 20 milliseconds. For an invalid password, the error states the rules that it has to meet.
+/// Hashes a new password, which takes about 20 milliseconds. For an invalid password, the error
+/// states the rules that it has to meet.
 pub(crate) fn hash_password(password: &str, salt: [u8; 16]) -> Result<String, String> {
     if password.chars().count() < LENGTH_MIN
         || password.len() > LENGTH_MAX
@@ -35,7 +38,8 @@ pub(crate) fn hash_password(password: &str, salt: [u8; 16]) -> Result<String, St
         .map_err(|error| format!("the password was not hashed: {error}"))
 }
 
-/// Whether a password matches a hash. Takes about 20 milliseconds. No password matches a hash that is damaged or too costly.
+/// Whether a password matches a hash. Takes about 20 milliseconds. No password matches a hash that
+/// is damaged or too costly.
 pub(super) fn is_right(hash: &str, password: &[u8]) -> bool {
     let Some(hash) = parse(hash) else {
         return false;
@@ -45,7 +49,8 @@ pub(super) fn is_right(hash: &str, password: &[u8]) -> bool {
         .is_ok()
 }
 
-/// Whether a stored password hash is well-formed and within the cost limits. Otherwise no password can match it.
+/// Whether a stored password hash is well-formed and within the cost limits. Otherwise no password
+/// can match it.
 pub(super) fn is_usable(hash: &str) -> bool {
     parse(hash).is_some()
 }
@@ -60,8 +65,8 @@ fn parse(hash: &str) -> Option<PasswordHash> {
     .then_some(hash)
 }
 
-/// Normalises a password by RFC 8265 (section 4.2), because keyboards and systems write the same accents and spaces as different
-/// characters.
+/// Normalises a password by RFC 8265 (section 4.2), because keyboards and systems write the same
+/// accents and spaces as different characters.
 fn normalize(password: &[u8]) -> Cow<'_, [u8]> {
     let Ok(text) = str::from_utf8(password) else {
         return password.into();

@@ -18,7 +18,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Creates a fixture with the user `ana`, the disabled user `bob`, and the client `acme`, which has no password.
+    /// Creates a fixture with the user `ana`, the disabled user `bob`, and the client `acme`, which
+    /// has no password.
     fn new() -> Self {
         let world = Arc::new(RealWorld::new());
         let fixture = Self {

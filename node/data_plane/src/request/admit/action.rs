@@ -1,4 +1,5 @@
-//! Resolves the action of a route for one request: under which path its service gets it, or where it is redirected to.
+//! Resolves the action of a route for one request: under which path its service gets it, or where
+//! it is redirected to.
 
 use super::choice;
 use crate::{
@@ -27,7 +28,8 @@ use config::{
 use http::{HeaderMap, HeaderValue, request::Parts, uri::PathAndQuery};
 use std::sync::Arc;
 
-/// The route's action for one request, with the redirect's `Location` or the service and path to forward to already chosen.
+/// The route's action for one request, with the redirect's `Location` or the service and path to
+/// forward to already chosen.
 pub enum ResolvedAction<'a> {
     Respond(&'a DirectResponse),
     Redirect(&'a RedirectAction, HeaderValue),
@@ -45,7 +47,8 @@ pub struct ForwardTarget<'a> {
 }
 
 impl ForwardTarget<'_> {
-    /// Returns how the request is bound to an endpoint. A cookie that names one takes the place of the hash.
+    /// Returns how the request is bound to an endpoint. A cookie that names one takes the place of
+    /// the hash.
     #[inline]
     pub fn endpoint(
         &self,
@@ -222,8 +225,9 @@ pub(in crate::request) fn forward_target<'a>(
     })
 }
 
-/// Refuses a caller whose value makes the path that of another operation, such as `/users/all` for `/users/{id}`. The operation of a
-/// service's OpenAPI document is chosen before the caller is known.
+/// Refuses a caller whose value makes the path that of another operation, such as `/users/all` for
+/// `/users/{id}`. The operation of a service's OpenAPI document is chosen before the caller is
+/// known.
 #[cold]
 fn check_operation(
     route: &Route,

@@ -38,8 +38,9 @@ pub enum VersionError {
 /// A name that no version of the API has, cut to `SHOWN_MAX` characters.
 struct UnknownVersion(String);
 
-/// Returns the index of the API version that the request asks for. The first source (path, header, query or media type) that names a
-/// version decides, even if it does not exist: another version could answer in a form that the caller does not understand.
+/// Returns the index of the API version that the request asks for. The first source (path, header,
+/// query or media type) that names a version decides, even if it does not exist: another version
+/// could answer in a form that the caller does not understand.
 pub(in crate::request) fn choose_version(
     versions: &RouteVersions,
     request: VersionRequest<'_>,
@@ -101,7 +102,8 @@ pub(in crate::request) fn choose_version(
 /// The API versions that the media types of a header name.
 #[derive(Default)]
 struct MediaVersions {
-    /// The index and `q` weight of the existing API version that the header weights highest. The first wins a tie.
+    /// The index and `q` weight of the existing API version that the header weights highest. The
+    /// first wins a tie.
     best: Option<(usize, f32)>,
     /// The first API version that the header names and that does not exist.
     unknown: Option<UnknownVersion>,
@@ -141,7 +143,8 @@ impl MediaVersions {
     }
 }
 
-/// The parameter `q` of a media type (RFC 9110, section 12.4.2). Without a valid one, the weight is 1.
+/// The parameter `q` of a media type (RFC 9110, section 12.4.2). Without a valid one, the weight
+/// is 1.
 fn weight(media_type: &str) -> f32 {
     let parameter = media_type
         .split(';')
@@ -165,7 +168,8 @@ fn find(api: &ApiConfig, text: &str) -> Result<usize, UnknownVersion> {
     found.ok_or_else(|| UnknownVersion(text.chars().take(SHOWN_MAX).collect()))
 }
 
-/// The version in `application/json;version=2` or `application/vnd.shop.v2+json`. `None` if the media type names none.
+/// The version in `application/json;version=2` or `application/vnd.shop.v2+json`. `None` if the
+/// media type names none.
 fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, UnknownVersion>> {
     let media_type = media_type.to_ascii_lowercase();
     let mut parts = media_type.split(';').map(str::trim);
@@ -183,7 +187,8 @@ fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, Unkn
         return None;
     }
     let words: Vec<&str> = subtype.split(SEPARATORS).skip(1).collect();
-    // The name of a version may have separators itself. The longest name that fits is meant: `v1.1`, not `v1`.
+    // The name of a version may have separators itself. The longest name that fits is meant:
+    // `v1.1`, not `v1`.
     let length_if_named = |version: &ApiVersion| {
         let name = version.name.to_ascii_lowercase();
         let name: Vec<&str> = name.split(SEPARATORS).collect();
@@ -267,7 +272,8 @@ mod tests {
             .expect("versions")
     }
 
-    /// Returns the name of the API version that is chosen for a request, or a description of the error.
+    /// Returns the name of the API version that is chosen for a request, or a description of the
+    /// error.
     fn chosen(versions: &RouteVersions, target: &str, headers: &[(&str, &str)]) -> String {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let headers = headers.iter().map(|(name, value)| {

@@ -1,4 +1,5 @@
-//! Refuses banned callers, and decides which responses count towards banning a caller. `live/bans.rs` stores the bans.
+//! Refuses banned callers, and decides which responses count towards banning a caller.
+//! `live/bans.rs` stores the bans.
 
 use super::identify::Identification;
 use crate::{
@@ -9,9 +10,10 @@ use actors::credentials::identity::{Credential, Identity};
 use http::StatusCode;
 use std::sync::Arc;
 
-/// Refuses a banned caller whose request has no route. A ban on the address does not apply to a caller whose key, token or certificate was
-/// verified without waiting, so that one faulty script does not lock out an office. It does apply to a caller with a password, which could
-/// otherwise go on guessing.
+/// Refuses a banned caller whose request has no route. A ban on the address does not apply to a
+/// caller whose key, token or certificate was verified without waiting, so that one faulty script
+/// does not lock out an office. It does apply to a caller with a password, which could otherwise go
+/// on guessing.
 #[inline(always)]
 pub(in crate::request) fn check(
     checked: &CheckedRequest<'_>,
@@ -25,7 +27,8 @@ pub(in crate::request) fn check(
     }
 }
 
-/// Refuses a banned caller on a route, before any asynchronous step. A login session that waits for its refresh counts as verified.
+/// Refuses a banned caller on a route, before any asynchronous step. A login session that waits for
+/// its refresh counts as verified.
 #[inline(always)]
 pub(in crate::request) fn check_on_route(
     live: &LiveRoute,
@@ -48,7 +51,8 @@ pub(in crate::request) fn check_on_route(
     )
 }
 
-/// Refuses a banned client whose identity is known only after an asynchronous check of its credential.
+/// Refuses a banned client whose identity is known only after an asynchronous check of its
+/// credential.
 pub(in crate::request) fn check_client(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
@@ -92,7 +96,8 @@ fn refuse(caller: BanCaller<'_>, hooks: &mut impl AdmitHooks) -> Result<(), Reje
         .map_or(Ok(()), |found| Err(Rejection::Banned(found.left)))
 }
 
-/// Returns the caller against which this response may count towards a ban. `None` if the response is not the caller's fault, such as a 5xx.
+/// Returns the caller against which this response may count towards a ban. `None` if the response
+/// is not the caller's fault, such as a 5xx.
 pub(in crate::request) fn struck_caller(
     report: &RequestReport,
     status: StatusCode,
@@ -114,7 +119,8 @@ pub(in crate::request) fn struck_caller(
     })
 }
 
-/// Returns the client only if the request has proven to be from it. Otherwise a revoked or stolen key could get its client banned.
+/// Returns the client only if the request has proven to be from it. Otherwise a revoked or stolen
+/// key could get its client banned.
 fn proven_client(report: &RequestReport) -> Option<&Arc<str>> {
     if report.has_refused_credential {
         return None;

@@ -1,5 +1,6 @@
-//! Chooses the service for a request, when it is admitted and after each failure. `actors::service::choice` decides; this module gives it
-//! the facts, and applies the checks that depend on the service.
+//! Chooses the service for a request, when it is admitted and after each failure.
+//! `actors::service::choice` decides; this module gives it the facts, and applies the checks that
+//! depend on the service.
 
 use super::{
     conditions,
@@ -24,7 +25,8 @@ use http::request::Parts;
 use smallvec::SmallVec;
 use std::{sync::Arc, time::Instant};
 
-/// A request extension with the services that were passed over. They are counted when the request is sent.
+/// A request extension with the services that were passed over. They are counted when the request
+/// is sent.
 #[derive(Clone, Default)]
 pub struct SkippedServices(pub Vec<(Arc<LiveService>, Obstacle)>);
 
@@ -56,7 +58,8 @@ struct Candidates<'a> {
     now: Option<Instant>,
 }
 
-/// Returns the destination that gets the request first. `None` if the route does not forward. For a fallback, `live` becomes its route.
+/// Returns the destination that gets the request first. `None` if the route does not forward. For a
+/// fallback, `live` becomes its route.
 #[inline(always)]
 pub(in crate::request) fn first<'a>(
     live: &mut &'a LiveRoute,
@@ -118,7 +121,8 @@ fn among_several<'a>(
     Some((route, to))
 }
 
-/// Chooses again for a request that was to go to `present`, or that has failed there. `None` if it stays.
+/// Chooses again for a request that was to go to `present`, or that has failed there. `None` if it
+/// stays.
 pub(in crate::request) fn next<'a>(
     (live, present): Chosen<'a>,
     failed: Failed,
@@ -140,7 +144,8 @@ pub(in crate::request) fn next<'a>(
         .filter(|(_, to)| !std::ptr::eq(*to, present))
 }
 
-/// Whether `overload` and the checks of the body wait until the request is sent, where a refusal can still lead to a further fallback.
+/// Whether `overload` and the checks of the body wait until the request is sent, where a refusal
+/// can still lead to a further fallback.
 pub(in crate::request) fn defers_checks(live: &LiveRoute) -> bool {
     live.is_fallback && live.fallback.is_some()
 }

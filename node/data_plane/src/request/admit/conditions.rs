@@ -1,9 +1,10 @@
-//! Evaluates a route's CEL expressions after authentication: its `require` conditions, the `when` conditions of its limits, and computed
-//! values.
+//! Evaluates a route's CEL expressions after authentication: its `require` conditions, the `when`
+//! conditions of its limits, and computed values.
 //!
-//! An evaluation error never benefits the caller: `require` refuses the request, the limit applies, and the computed header is removed. Nor
-//! does an ambiguous path: `require` has to hold for every interpretation, and a limit applies if its condition holds for any. `as_served`
-//! lists the interpretations.
+//! An evaluation error never benefits the caller: `require` refuses the request, the limit applies,
+//! and the computed header is removed. Nor does an ambiguous path: `require` has to hold for every
+//! interpretation, and a limit applies if its condition holds for any. `as_served` lists the
+//! interpretations.
 
 use super::identify::Identification;
 use crate::{
@@ -25,7 +26,8 @@ use std::{borrow::Cow, sync::Arc};
 /// The results of a route's CEL expressions that later steps of the request need.
 #[derive(Default)]
 pub(crate) struct Evaluated {
-    /// The limits that do not count this request, because their `when` condition is false or another limit replaces them.
+    /// The limits that do not count this request, because their `when` condition is false or
+    /// another limit replaces them.
     pub(in crate::request) exempt: Vec<LimitName>,
     values: Vec<(Arc<Expression>, String)>,
 }
@@ -35,7 +37,8 @@ pub(crate) struct Evaluated {
 pub enum ExpressionUse<'a> {
     Require,
     When(&'a LimitName),
-    /// The expression computes a value, such as a header's. Holds the route's configuration key that contains it: `request` or `response`.
+    /// The expression computes a value, such as a header's. Holds the route's configuration key
+    /// that contains it: `request` or `response`.
     Value(&'static str),
 }
 
@@ -58,8 +61,9 @@ impl ExpressionUse<'_> {
     }
 }
 
-/// Evaluates the CEL expressions of a route. A caller that fails a `require` condition is treated like one that lacks a scope: its request
-/// is still charged to the limits that do not count by client, and to no others.
+/// Evaluates the CEL expressions of a route. A caller that fails a `require` condition is treated
+/// like one that lacks a scope: its request is still charged to the limits that do not count by
+/// client, and to no others.
 #[inline(always)]
 pub(in crate::request) fn evaluate(
     live: &LiveRoute,
@@ -148,7 +152,8 @@ fn evaluate_all(
     (!evaluated.exempt.is_empty() || !evaluated.values.is_empty()).then(|| Box::new(evaluated))
 }
 
-/// Whether the route's `require` conditions also hold for `path`, another path under which the served content is known.
+/// Whether the route's `require` conditions also hold for `path`, another path under which the
+/// served content is known.
 pub(in crate::request) fn hold_for_path(
     admitted: &AdmittedRequest<'_>,
     path: &str,
@@ -174,7 +179,8 @@ pub(in crate::request) fn hold_for_path(
     })
 }
 
-/// Whether the request would meet the `require` conditions of another route, `live`. Nothing is reported.
+/// Whether the request would meet the `require` conditions of another route, `live`. Nothing is
+/// reported.
 pub(in crate::request) fn hold(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
@@ -194,7 +200,8 @@ pub(in crate::request) fn hold(
         .all(|condition| request.judge(condition, ExpressionUse::Require, hooks) == Ok(true))
 }
 
-/// Returns the route's limits from which a request may turn out to be exempt once its caller is identified.
+/// Returns the route's limits from which a request may turn out to be exempt once its caller is
+/// identified.
 pub(in crate::request) fn maybe_exempt(
     live: &LiveRoute,
     checked: &CheckedRequest<'_>,
@@ -240,7 +247,8 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Evaluates a condition and reports the result to `hooks`. Returns `None` if the evaluation fails.
+    /// Evaluates a condition and reports the result to `hooks`. Returns `None` if the evaluation
+    /// fails.
     fn holds(
         self,
         condition: &Arc<Expression>,
@@ -259,8 +267,8 @@ impl Request<'_> {
         holds.ok()
     }
 
-    /// Evaluates a condition for every way in which an endpoint may interpret the path, and returns the result that is worst for the
-    /// caller.
+    /// Evaluates a condition for every way in which an endpoint may interpret the path, and returns
+    /// the result that is worst for the caller.
     fn judge(
         self,
         condition: &Expression,
@@ -286,8 +294,8 @@ impl Request<'_> {
             .unwrap_or(Ok(best))
     }
 
-    /// Evaluates a CEL condition with `path` as `url_path`, and again with the path as route matching sees it (merged slashes, ignored
-    /// case) if that differs.
+    /// Evaluates a CEL condition with `path` as `url_path`, and again with the path as route
+    /// matching sees it (merged slashes, ignored case) if that differs.
     fn results(
         self,
         condition: &Expression,
@@ -355,9 +363,11 @@ struct Inputs<'a> {
     live: &'a LiveRoute,
     template: TemplateContext<'a>,
     parts: &'a Parts,
-    /// Another way in which an endpoint may interpret the path. If set, captures are taken from it instead of from the normalised path.
+    /// Another way in which an endpoint may interpret the path. If set, captures are taken from it
+    /// instead of from the normalised path.
     reading: Option<&'a str>,
-    /// The path in the normalised form that routes match, so that percent-encoding cannot evade a condition.
+    /// The path in the normalised form that routes match, so that percent-encoding cannot evade a
+    /// condition.
     url_path: &'a str,
 }
 
@@ -425,8 +435,8 @@ impl RequestInputs for Inputs<'_> {
 }
 
 impl Inputs<'_> {
-    /// Returns the value of a query parameter that gRPC transcoding maps to a message field, under whichever of the field's names it is
-    /// sent.
+    /// Returns the value of a query parameter that gRPC transcoding maps to a message field, under
+    /// whichever of the field's names it is sent.
     fn field(&self, name: &SentValue) -> Option<InputValue<'static>> {
         let checked = self.template.checked;
         let SentValue::Query(name) = name else {

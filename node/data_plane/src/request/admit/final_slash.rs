@@ -1,5 +1,6 @@
-//! Keeps a final slash from leading past the operations of a route. Many frameworks serve `/mcp/` as they serve `/mcp`, while here one of
-//! the two may belong to a wider route to the same endpoints.
+//! Keeps a final slash from leading past the operations of a route. Many frameworks serve `/mcp/`
+//! as they serve `/mcp`, while here one of the two may belong to a wider route to the same
+//! endpoints.
 
 use crate::{
     protocol::request_target::{self, PathReadings},
@@ -16,8 +17,8 @@ pub(in crate::request) fn toggled(path: &str) -> String {
     }
 }
 
-/// Refuses a request whose other spelling belongs to a route with operations that is protected more strictly. A route that names this very
-/// path is meant to get it.
+/// Refuses a request whose other spelling belongs to a route with operations that is protected more
+/// strictly. A route that names this very path is meant to get it.
 #[cold]
 pub(in crate::request) fn check(
     route: &Route,

@@ -1,8 +1,9 @@
 //! Authenticates the caller on a route that asks for credentials.
 //!
-//! Most callers are authenticated synchronously, from data in memory. A provider that has to wait for an issuer's keys, a slow password
-//! hash, the request body or an external service runs after all others, in [`PendingIdentity::resolve`]. [`tally`] combines the providers'
-//! results, and [`credentials`] extracts the credentials from the request.
+//! Most callers are authenticated synchronously, from data in memory. A provider that has to wait
+//! for an issuer's keys, a slow password hash, the request body or an external service runs after
+//! all others, in [`PendingIdentity::resolve`]. [`tally`] combines the providers' results, and
+//! [`credentials`] extracts the credentials from the request.
 
 mod credentials;
 mod recorded;
@@ -62,16 +63,18 @@ use tally::Tally;
 /// The result of a provider that accepts a caller, in metrics and explanations.
 pub const GRANTED: &str = "granted";
 
-/// The result of an authentication provider that is not asked, because the caller's network is in `auth.except`.
+/// The result of an authentication provider that is not asked, because the caller's network is in
+/// `auth.except`.
 const EXEMPT: &str = "exempt";
 
-/// After this many unknown keys on one connection, each further one is answered after `WRONG_KEY_DELAY`, which slows down guessing. Trusted
-/// proxies are exempt, because all their callers would wait.
+/// After this many unknown keys on one connection, each further one is answered after
+/// `WRONG_KEY_DELAY`, which slows down guessing. Trusted proxies are exempt, because all their
+/// callers would wait.
 const WRONG_KEYS_MAX: u32 = 10;
 pub(in crate::request) const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 
-/// Counts a wrong API key or password on this connection. Returns whether there have been so many that the rejection is delayed to slow
-/// down guessing.
+/// Counts a wrong API key or password on this connection. Returns whether there have been so many
+/// that the rejection is delayed to slow down guessing.
 pub(in crate::request) fn is_guessing(
     rejection: &Rejection,
     connection: &ConnectionContext,
@@ -89,9 +92,11 @@ pub(in crate::request) fn is_guessing(
         && connection.wrong_keys.fetch_add(1, Relaxed) >= WRONG_KEYS_MAX
 }
 
-/// The result of authenticating a caller as far as is possible without waiting: decided, or pending.
+/// The result of authenticating a caller as far as is possible without waiting: decided, or
+/// pending.
 pub(crate) enum Identification {
-    /// The caller's identity or its rejection. `Ok(None)` where the route has no provider, or lets a caller pass that none accepts.
+    /// The caller's identity or its rejection. `Ok(None)` where the route has no provider, or lets
+    /// a caller pass that none accepts.
     Decided(Result<Option<Arc<Identity>>, Rejection>),
     Pending(PendingIdentity),
 }
@@ -136,10 +141,11 @@ pub struct MatchedRequest<'a> {
     pub(crate) live_route: &'a LiveRoute,
 }
 
-/// An authentication that is not finished, because some providers have to wait before they can decide.
+/// An authentication that is not finished, because some providers have to wait before they can
+/// decide.
 pub struct PendingIdentity {
-    /// The authentication providers that cannot decide without waiting, each by its index among the providers of the route, with the
-    /// reason.
+    /// The authentication providers that cannot decide without waiting, each by its index among the
+    /// providers of the route, with the reason.
     waiting: Vec<(usize, WaitReason)>,
     tally: Tally,
     /// Header edits that pass on the tokens and ids which authentication providers have accepted.
@@ -163,7 +169,8 @@ enum Attempt {
     Waits(WaitReason),
 }
 
-/// The inputs for authenticating one request: the providers to ask, the access rules, and the request itself.
+/// The inputs for authenticating one request: the providers to ask, the access rules, and the
+/// request itself.
 struct Inquiry<'a> {
     providers: &'a [Arc<LiveProvider>],
     access: &'a AccessRules,
@@ -184,8 +191,8 @@ impl<'a> Inquiry<'a> {
     }
 }
 
-/// Identifies the caller as far as possible without waiting. If that decides it, the headers that the authentication providers pass to the
-/// endpoint are written into `parts`.
+/// Identifies the caller as far as possible without waiting. If that decides it, the headers that
+/// the authentication providers pass to the endpoint are written into `parts`.
 #[inline(always)]
 pub(in crate::request) fn from_memory(
     live: &LiveRoute,
@@ -243,8 +250,8 @@ pub(in crate::request) fn remove_from_query(
     }
 }
 
-/// Finishes authenticating a caller by waiting for an issuer's keys, a slow hash, the body or an external service. A caller that has
-/// already exceeded a limit is refused before any such work.
+/// Finishes authenticating a caller by waiting for an issuer's keys, a slow hash, the body or an
+/// external service. A caller that has already exceeded a limit is refused before any such work.
 pub(in crate::request) async fn by_waiting(
     caller: &mut Identification,
     live_route: &LiveRoute,
@@ -267,7 +274,8 @@ pub(in crate::request) async fn by_waiting(
     bans::check_client(live_route, checked, caller, hooks)
 }
 
-/// Authenticates a caller with any one of these providers, for a path that the listener serves itself rather than through a route.
+/// Authenticates a caller with any one of these providers, for a path that the listener serves
+/// itself rather than through a route.
 pub(in crate::request) fn identify_by_any(
     providers: &[Arc<LiveProvider>],
     parts: &Parts,
@@ -301,7 +309,8 @@ impl PendingIdentity {
         }
     }
 
-    /// Asks all authentication providers that can decide at once, and notes the others as waiting unless their answers are not needed.
+    /// Asks all authentication providers that can decide at once, and notes the others as waiting
+    /// unless their answers are not needed.
     fn ask_from_memory(&mut self, inquiry: &Inquiry<'_>, hooks: &mut impl AdmitHooks) {
         for (place, provider) in inquiry.providers.iter().enumerate() {
             let (answer, token) = match try_provider(provider, inquiry, hooks) {
@@ -327,8 +336,8 @@ impl PendingIdentity {
         }
     }
 
-    /// Records the answer of an authentication provider, which accepts a proven identity only if the route's rules allow it. Returns
-    /// whether other providers can still change the outcome.
+    /// Records the answer of an authentication provider, which accepts a proven identity only if
+    /// the route's rules allow it. Returns whether other providers can still change the outcome.
     fn count(
         &mut self,
         inquiry: &Inquiry<'_>,
@@ -639,7 +648,8 @@ fn identify_by_key(
         .map(|()| key.identity().clone())
 }
 
-/// Checks a password against the cached results of earlier checks. `None` if it has to be hashed first.
+/// Checks a password against the cached results of earlier checks. `None` if it has to be hashed
+/// first.
 fn check_login(
     passwords: &PasswordFile,
     login: &LoginAttempt,
@@ -654,8 +664,9 @@ fn check_login(
     Some(checked)
 }
 
-/// Asks an external authorisation service about the request. `known` is the identity that other providers have established. `edits`
-/// receives the header changes that the service wants in the upstream request.
+/// Asks an external authorisation service about the request. `known` is the identity that other
+/// providers have established. `edits` receives the header changes that the service wants in the
+/// upstream request.
 async fn ask_service(
     service: &ExternalAuth,
     provider: &LiveProvider,

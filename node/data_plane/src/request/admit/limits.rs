@@ -35,11 +35,12 @@ use std::{hash::Hasher, net::IpAddr, sync::Arc, time::Duration};
 /// The longest value of a limit's key that operators are shown, in characters.
 const SHOWN_MAX: usize = 80;
 
-/// A request that repeats headers or cookies of a limit's key counts once for each combination of their values. With more combinations than
-/// this it is refused.
+/// A request that repeats headers or cookies of a limit's key counts once for each combination of
+/// their values. With more combinations than this it is refused.
 const VALUES_MAX: usize = 8;
 
-/// Checks a caller's address against network rules. `deny` takes precedence; an empty `allow` allows all addresses.
+/// Checks a caller's address against network rules. `deny` takes precedence; an empty `allow`
+/// allows all addresses.
 #[inline(always)]
 pub(crate) fn check_network(networks: &NetworkRules, client: IpAddr) -> Result<(), Rejection> {
     let denied = networks
@@ -68,7 +69,8 @@ pub struct KeyInputs<'a> {
     pub route: &'a Route,
     /// The caller's identity. `None` where the caller has proven nothing.
     pub identity: Option<&'a Identity>,
-    /// The limits that do not apply to the request, because it does not meet their `when` condition.
+    /// The limits that do not apply to the request, because it does not meet their `when`
+    /// condition.
     pub exempt: &'a [LimitName],
 }
 
@@ -84,7 +86,8 @@ impl<'a> LimitResult<'a> {
 }
 
 impl KeyInputs<'_> {
-    /// Passes the request's value for one part of a limit's key, such as a header, to `take`. Returns false if the request has none.
+    /// Passes the request's value for one part of a limit's key, such as a header, to `take`.
+    /// Returns false if the request has none.
     pub(crate) fn read_part(&self, part: &KeyPart, take: &mut impl FnMut(&[u8])) -> bool {
         self.value(part, ValueChoice::Only, take)
     }
@@ -135,7 +138,8 @@ impl KeyInputs<'_> {
             KeyPart::All => Some(&b"all"[..]),
             KeyPart::Route => Some(self.route.id_without_operation().as_str().as_bytes()),
         };
-        // An empty value counts as absent, so that a caller does not get a bucket of its own with an empty header.
+        // An empty value counts as absent, so that a caller does not get a bucket of its own with
+        // an empty header.
         match found.filter(|value| !value.is_empty()) {
             Some(value) => take(value),
             None => return false,
@@ -143,15 +147,16 @@ impl KeyInputs<'_> {
         true
     }
 
-    /// Hashes the request's value for a key part, alike on every node. `None` if the request has no such value.
+    /// Hashes the request's value for a key part, alike on every node. `None` if the request has no
+    /// such value.
     pub fn hash_part(&self, part: &KeyPart) -> Option<u64> {
         let mut hash = FnvHasher::default();
         let found = self.read_part(part, &mut |value| hash.write(value));
         found.then(|| finish_mixed(&hash))
     }
 
-    /// Returns the number that selects a service in a weighted traffic split: a hash of the request's value for the `sticky` key, or a
-    /// random number if there is no such value.
+    /// Returns the number that selects a service in a weighted traffic split: a hash of the
+    /// request's value for the `sticky` key, or a random number if there is no such value.
     pub(crate) fn split_number(
         &self,
         sticky: Option<&KeyPart>,
@@ -162,7 +167,8 @@ impl KeyInputs<'_> {
             .unwrap_or_else(chance)
     }
 
-    /// The key that a limit counts the request by, as operators are shown it. Secret values are replaced by a short hash.
+    /// The key that a limit counts the request by, as operators are shown it. Secret values are
+    /// replaced by a short hash.
     pub(crate) fn displayed_key(&self, live: &LiveLimit, redact: &[HeaderName]) -> Vec<String> {
         let one = |part: &KeyPart| {
             if is_secret_key_part(part, redact) {
@@ -192,7 +198,8 @@ impl KeyInputs<'_> {
                 .iter()
                 .any(|part| matches!(part, KeyPart::Client | KeyPart::ApiKey | KeyPart::Claim(_)))
         };
-        // A sender of webhooks may not try again, so forged requests use up only the buckets of their own addresses.
+        // A sender of webhooks may not try again, so forged requests use up only the buckets of
+        // their own addresses.
         let is_shared_with_sender = || {
             !limit.key.contains(&KeyPart::ClientIp)
                 && self.route.providers.iter().any(|it| it.is_webhook())
@@ -204,8 +211,9 @@ impl KeyInputs<'_> {
         }
     }
 
-    /// The keys of a request that repeats a header or cookie of the limit's key, one for each combination of values: it is not known which
-    /// of them the endpoint reads. `None` where there are more than `VALUES_MAX`; empty where nothing is repeated.
+    /// The keys of a request that repeats a header or cookie of the limit's key, one for each
+    /// combination of values: it is not known which of them the endpoint reads. `None` where there
+    /// are more than `VALUES_MAX`; empty where nothing is repeated.
     fn keys_of_repeated_values(&self, limited: &LiveLimit) -> Option<Vec<KeyHash>> {
         let parts = &limited.limit.key;
         let sent = |part: &KeyPart| match part {
@@ -240,7 +248,8 @@ impl KeyInputs<'_> {
         Some(several)
     }
 
-    /// The keys under which a limit counts the request of a caller that is not refused: none if the limit does not apply.
+    /// The keys under which a limit counts the request of a caller that is not refused: none if the
+    /// limit does not apply.
     pub(in crate::request) fn counted_keys(
         &self,
         limited: &LiveLimit,
@@ -300,14 +309,15 @@ impl ValueChoice {
     }
 }
 
-/// Returns the value if there is exactly one. The endpoint might read any of several, and a caller must not be counted by one value and
-/// served by another.
+/// Returns the value if there is exactly one. The endpoint might read any of several, and a caller
+/// must not be counted by one value and served by another.
 pub(in crate::request) fn only_value<T>(mut values: impl Iterator<Item = T>) -> Option<T> {
     let first = values.next()?;
     values.next().is_none().then_some(first)
 }
 
-/// The credentials of an `Authorization` without the scheme, which callers spell in different ways (RFC 9110, section 11.4).
+/// The credentials of an `Authorization` without the scheme, which callers spell in different ways
+/// (RFC 9110, section 11.4).
 fn credentials(value: &[u8]) -> &[u8] {
     value
         .iter()
@@ -318,17 +328,19 @@ fn credentials(value: &[u8]) -> &[u8] {
 /// The decision of a route's limits, and what the caller is told about them.
 pub struct LimitResult<'a> {
     live: &'a LiveRoute,
-    /// The limits' decision. `None` where no limit applies, and while the decision is pending. Boxed, because every request moves this
-    /// struct several times.
+    /// The limits' decision. `None` where no limit applies, and while the decision is pending.
+    /// Boxed, because every request moves this struct several times.
     decision: Option<Box<Decision>>,
     /// The indices of the route's rate limits that were checked; `None` where all of them were.
     checked_limits: Option<Vec<usize>>,
-    /// The rate limit keys for all of the request's checks, kept while another node or Redis has to decide some of them.
+    /// The rate limit keys for all of the request's checks, kept while another node or Redis has to
+    /// decide some of them.
     undecided_keys: Vec<KeyHash>,
 }
 
-/// Charges the request to the limits of its route, unless another node or Redis has to decide one of them. A request without a valid
-/// credential is still charged to the limits that do not count by client or key, so guessing keys is limited, too.
+/// Charges the request to the limits of its route, unless another node or Redis has to decide one
+/// of them. A request without a valid credential is still charged to the limits that do not count
+/// by client or key, so guessing keys is limited, too.
 #[inline(always)]
 pub(in crate::request) fn take<'a>(
     live: &'a LiveRoute,
@@ -347,7 +359,8 @@ pub(in crate::request) fn take<'a>(
     .inspect_err(|why| hooks.limit_refused(why, &keys))
 }
 
-/// Refuses a request whose caller is not known yet, if it is beyond a limit already. Charges no limit.
+/// Refuses a request whose caller is not known yet, if it is beyond a limit already. Charges no
+/// limit.
 pub(in crate::request) fn peek(
     request: MatchedRequest<'_>,
     parts: &Parts,
@@ -376,7 +389,8 @@ pub(in crate::request) fn peek(
         .inspect_err(|why| hooks.limit_refused(why, &keys))
 }
 
-/// Waits for other nodes and Redis to decide the rate limits that [`take`] could not decide locally.
+/// Waits for other nodes and Redis to decide the rate limits that [`take`] could not decide
+/// locally.
 pub(in crate::request) async fn take_remotely(
     limits: &mut LimitResult<'_>,
     checked: &CheckedRequest<'_>,
@@ -393,8 +407,9 @@ pub(in crate::request) async fn take_remotely(
     })
 }
 
-/// Calls `take` to check a request against all applicable limits of its route. Either all limits admit the request, or it is refused and
-/// none counts it. Limits by client or API key do not apply to a caller that is not `identified`.
+/// Calls `take` to check a request against all applicable limits of its route. Either all limits
+/// admit the request, or it is refused and none counts it. Limits by client or API key do not apply
+/// to a caller that is not `identified`.
 pub(crate) fn check_limits<'a>(
     live: &'a LiveRoute,
     keys: &KeyInputs<'_>,
@@ -464,7 +479,8 @@ impl<'a> LimitResult<'a> {
             .map_or(take, |checked| checked[take])
     }
 
-    /// Whether the route's limit with this index has counted the request. One in shadow mode has not if it would have refused it.
+    /// Whether the route's limit with this index has counted the request. One in shadow mode has
+    /// not if it would have refused it.
     pub(in crate::request) fn is_granted_by(&self, limit: usize) -> bool {
         let mut verdicts = self
             .decision
@@ -474,7 +490,8 @@ impl<'a> LimitResult<'a> {
         verdicts.any(|(take, verdict)| verdict.granted() && self.limit_index(take) == limit)
     }
 
-    /// Returns the rate limit of which the caller has the least left; `None` where no limit decided.
+    /// Returns the rate limit of which the caller has the least left; `None` where no limit
+    /// decided.
     #[inline]
     pub(crate) fn remaining(&self) -> Option<RemainingLimit> {
         let decision = self.decision.as_ref()?;

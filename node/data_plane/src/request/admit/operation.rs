@@ -1,5 +1,6 @@
-//! Selects the API operation or MCP tool that a request's body or caller names, and checks the caller against that operation's access
-//! rules. This happens only after the route has accepted the caller.
+//! Selects the API operation or MCP tool that a request's body or caller names, and checks the
+//! caller against that operation's access rules. This happens only after the route has accepted the
+//! caller.
 
 use super::{
     bans, conditions,
@@ -35,8 +36,8 @@ const METHOD_OVERRIDES: [&str; 3] = [
     "x-method-override",
 ];
 
-/// Replaces `live` by the route's variant for the API operation or MCP tool of the request. If the operation refuses the caller,
-/// the request goes on as if the route had refused it.
+/// Replaces `live` by the route's variant for the API operation or MCP tool of the request. If the
+/// operation refuses the caller, the request goes on as if the route had refused it.
 pub(in crate::request) async fn choose<'a>(
     live: &mut &'a LiveRoute,
     caller: &mut Identification,
@@ -171,7 +172,8 @@ fn enter<'a>(
 ) -> Result<(), Rejection> {
     hooks.route_found(chosen, &parts.headers);
     *live = chosen;
-    // These have run for the route, and the operation has another id, and may have another path and method.
+    // These have run for the route, and the operation has another id, and may have another path and
+    // method.
     sent_path::check(chosen, checked, parts, arrival)?;
     bans::check_on_route(chosen, checked, caller, hooks)?;
     let allowed = identify::check_served_method(chosen, caller.identity(), parts, checked, hooks);
@@ -181,7 +183,8 @@ fn enter<'a>(
     Ok(())
 }
 
-/// Whether the request is a preflight that each service gets as such, and from which none can read an operation.
+/// Whether the request is a preflight that each service gets as such, and from which none can read
+/// an operation.
 fn is_plain_preflight(
     route: &LiveRoute,
     field: &str,
@@ -242,8 +245,9 @@ struct Named<'a> {
 }
 
 impl Named<'_> {
-    /// Refuses a request from which the endpoint may read another operation. Many frameworks merge the query into the body, and a gRPC
-    /// message also takes fields from the path, and under their JSON names.
+    /// Refuses a request from which the endpoint may read another operation. Many frameworks merge
+    /// the query into the body, and a gRPC message also takes fields from the path, and under their
+    /// JSON names.
     async fn check_other_places(
         self,
         live: &LiveRoute,
@@ -255,7 +259,8 @@ impl Named<'_> {
         let names = FieldNames::of(live, checked, &parts.method);
         for (name, value) in parameters(&checked.query) {
             let plain = name.split('[').next().unwrap_or_default();
-            // The body may be one field of the message, and a parameter then has that field's name in front.
+            // The body may be one field of the message, and a parameter then has that field's name
+            // in front.
             let is_of_message = |names: &FieldNames| {
                 names.are_same(&self.field, &name)
                     || name
@@ -328,8 +333,9 @@ fn find(operations: &BodyOperations, value: Option<&str>) -> Result<Option<usize
     }
 }
 
-/// Checks a caller against an operation's network and access rules. A caller that has passed the route without a credential has none of the
-/// scopes of an operation, unless its network needs none.
+/// Checks a caller against an operation's network and access rules. A caller that has passed the
+/// route without a credential has none of the scopes of an operation, unless its network needs
+/// none.
 fn check_caller(
     operation: &LiveRoute,
     identity: Option<&Identity>,

@@ -1,6 +1,6 @@
-//! Sheds requests for an overloaded service. The check runs before the route's limits, so that a shed request is not charged to them. On a
-//! route with a cache it runs before each fetch instead, because a cache hit puts no load on the service. A queue runs the check before
-//! each delivery.
+//! Sheds requests for an overloaded service. The check runs before the route's limits, so that a
+//! shed request is not charged to them. On a route with a cache it runs before each fetch instead,
+//! because a cache hit puts no load on the service. A queue runs the check before each delivery.
 
 use super::{choice, identify::Identification, importance};
 use crate::{
@@ -17,8 +17,8 @@ use config::LimitMode;
 use http::request::Parts;
 use std::{sync::Arc, time::Duration};
 
-/// The largest `Retry-After` for a request that is refused for overload, in seconds. The value varies from 1 to this, so that callers do
-/// not all come back at once.
+/// The largest `Retry-After` for a request that is refused for overload, in seconds. The value
+/// varies from 1 to this, so that callers do not all come back at once.
 const RETRY_AFTER_MAX: u64 = 4;
 
 #[inline(always)]
@@ -106,8 +106,8 @@ pub(in crate::request) fn retry_after(random: u64) -> Duration {
     Duration::from_secs(1 + random % RETRY_AFTER_MAX)
 }
 
-/// Returns a hash of the caller that is the same on every node. Different users of one application get different hashes, while all API keys
-/// of one client get the same.
+/// Returns a hash of the caller that is the same on every node. Different users of one application
+/// get different hashes, while all API keys of one client get the same.
 fn caller_hash(request: &KeyInputs<'_>) -> u64 {
     match request.identity {
         Some(identity) if matches!(identity.credential, Credential::ApiKey(_)) => {

@@ -1,4 +1,5 @@
-//! Sheds requests when the node itself is overloaded. `live/pressure.rs` decides how many are refused.
+//! Sheds requests when the node itself is overloaded. `live/pressure.rs` decides how many are
+//! refused.
 
 use super::{identify::Identification, importance, overload::retry_after};
 use crate::{
@@ -11,8 +12,9 @@ use crate::{
 use config::Importance;
 use http::request::Parts;
 
-/// Refuses a request if the node is overloaded. This comes after the authentication that needs no waiting, because the caller's plan may
-/// decide, and before anything waits or is charged to a limit.
+/// Refuses a request if the node is overloaded. This comes after the authentication that needs no
+/// waiting, because the caller's plan may decide, and before anything waits or is charged to a
+/// limit.
 #[inline]
 pub(in crate::request) fn check(
     live: &LiveRoute,
@@ -50,7 +52,8 @@ fn admit_under(
         return Ok(());
     }
     connection.environment.pressure.count_refused_request();
-    // Connections may be what fills the memory, and callers that try again would keep them open for ever.
+    // Connections may be what fills the memory, and callers that try again would keep them open for
+    // ever.
     if pressure.memory >= PressureStep::NORMAL && importance >= Importance::Normal {
         if context.is_h1() {
             connection.timer.close_after_response()

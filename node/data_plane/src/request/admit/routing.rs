@@ -23,10 +23,12 @@ use config::{LimitMode, Route, RouteOperations, RoutingRequest, RoutingTable};
 use http::{Method, request::Parts};
 use std::{borrow::Cow, sync::Arc};
 
-/// Keeps the route of a request alive, so that decisions which borrow from it outlive the configuration snapshot.
+/// Keeps the route of a request alive, so that decisions which borrow from it outlive the
+/// configuration snapshot.
 pub(crate) type KeptRoute = Option<Arc<LiveRoute>>;
 
-/// Finds the route of a request. Ends the request early if it is a CORS preflight, or has to come by https.
+/// Finds the route of a request. Ends the request early if it is a CORS preflight, or has to come
+/// by https.
 #[inline(always)]
 pub(in crate::request) fn find_route<'a>(
     checked: &mut CheckedRequest<'a>,
@@ -111,7 +113,8 @@ pub(in crate::request) fn find_route<'a>(
     Ok(live)
 }
 
-/// Returns the route that [`find_route`] would find for a request, assuming that it does not answer the request early.
+/// Returns the route that [`find_route`] would find for a request, assuming that it does not answer
+/// the request early.
 pub(in crate::request) fn find_again<'t>(
     table: &'t RoutingTable,
     routing: &RoutingRequest<'_>,
@@ -131,7 +134,8 @@ pub(in crate::request) fn find_again<'t>(
         .or_else(|| table.find(routing, &mut ()))
 }
 
-/// Returns the variant of the route for the requested API version, or the route itself if it has no versions.
+/// Returns the variant of the route for the requested API version, or the route itself if it has no
+/// versions.
 #[inline(always)]
 pub(in crate::request) fn choose_version<'a>(
     live: &'a Arc<LiveRoute>,
@@ -156,7 +160,8 @@ pub(in crate::request) fn choose_version<'a>(
     Ok(&live.versions[index])
 }
 
-/// Returns the variant of the route for the requested OpenAPI operation, or the route itself if it has no OpenAPI document.
+/// Returns the variant of the route for the requested OpenAPI operation, or the route itself if it
+/// has no OpenAPI document.
 #[inline(always)]
 pub(in crate::request) fn choose_operation<'a>(
     live: &'a LiveRoute,
@@ -178,8 +183,9 @@ pub(in crate::request) fn choose_operation<'a>(
     Ok(&live.operations[position])
 }
 
-/// Returns the position of the request's OpenAPI operation among those of the route. `None` if the request matches none and passes anyway:
-/// in shadow mode, or as the CORS preflight for an operation.
+/// Returns the position of the request's OpenAPI operation among those of the route. `None` if the
+/// request matches none and passes anyway: in shadow mode, or as the CORS preflight for an
+/// operation.
 pub(in crate::request) fn find_operation(
     operations: &RouteOperations,
     route: &Route,
@@ -225,7 +231,8 @@ pub(in crate::request) fn find_operation(
     }
 }
 
-/// Refuses a request that goes in a loop, spells its path in a way that the route does not allow, or comes from the wrong network.
+/// Refuses a request that goes in a loop, spells its path in a way that the route does not allow,
+/// or comes from the wrong network.
 #[inline(always)]
 pub(in crate::request) fn check_route<'a>(
     live: &LiveRoute,
@@ -245,7 +252,8 @@ pub(in crate::request) fn check_route<'a>(
         // It fails only for a path that has no strict normal form at all.
         && let Ok(path) = request_target::normalise_keeping_slashes(arrival.uri.path())
     {
-        // The endpoint receives the path that was matched, so the route has to match it in both forms.
+        // The endpoint receives the path that was matched, so the route has to match it in both
+        // forms.
         let table = arrival.snapshot.routing_table();
         let routing = RoutingRequest {
             path: path.match_text(),
@@ -263,7 +271,8 @@ pub(in crate::request) fn check_route<'a>(
     limits::check_network(&route.networks, checked.origin.client_ip)
 }
 
-/// Refuses a path with an encoded slash, a semicolon or a double escape, unless the route allows it.
+/// Refuses a path with an encoded slash, a semicolon or a double escape, unless the route allows
+/// it.
 #[inline]
 pub(in crate::request) fn check_spelling(
     path: &NormalPath<'_>,

@@ -1,8 +1,10 @@
-//! Decides whether a `transparent` (pass-through) route forwards the path exactly as the caller sent it.
+//! Decides whether a `transparent` (pass-through) route forwards the path exactly as the caller
+//! sent it.
 //!
-//! The route was matched on one interpretation of the path, and the endpoint may use another. So the request passes only if all
-//! interpretations lead to the same route, API version, operation and limit keys. CEL conditions are evaluated for each interpretation
-//! later. `protocol/request_target/readings.rs` lists the interpretations.
+//! The route was matched on one interpretation of the path, and the endpoint may use another. So
+//! the request passes only if all interpretations lead to the same route, API version, operation
+//! and limit keys. CEL conditions are evaluated for each interpretation later.
+//! `protocol/request_target/readings.rs` lists the interpretations.
 
 use super::{
     api_version::{self, VersionRequest},
@@ -27,17 +29,20 @@ const SHOWN_MAX: usize = 200;
 
 #[derive(Default)]
 pub(crate) struct SentPath {
-    /// The path as the caller sent it, without a stripped prefix, for the endpoint. `None` if the endpoint's path is made from the
-    /// normalised one.
+    /// The path as the caller sent it, without a stripped prefix, for the endpoint. `None` if the
+    /// endpoint's path is made from the normalised one.
     pub(in crate::request) text: Option<String>,
-    /// The endpoint's path as raw bytes, if the caller has sent bytes that a URI may not contain. `text` has those percent-encoded.
+    /// The endpoint's path as raw bytes, if the caller has sent bytes that a URI may not contain.
+    /// `text` has those percent-encoded.
     pub(in crate::request) raw: Option<Box<[u8]>>,
-    /// The ways in which an endpoint may interpret an ambiguous request path. Empty unless the route has CEL expressions.
+    /// The ways in which an endpoint may interpret an ambiguous request path. Empty unless the
+    /// route has CEL expressions.
     pub(in crate::request) readings: Vec<String>,
 }
 
-/// On a `transparent` (pass-through) route, decides whether the endpoint gets the path as it was sent rather than normalised. `live` is the
-/// route's variant for the request's API version and operation.
+/// On a `transparent` (pass-through) route, decides whether the endpoint gets the path as it was
+/// sent rather than normalised. `live` is the route's variant for the request's API version and
+/// operation.
 #[inline(always)]
 pub(in crate::request) fn check(
     live: &LiveRoute,
@@ -79,7 +84,8 @@ fn decide(
     }
     let passes_as_sent = match &route.request.path {
         Some(PathRewrite::To(_)) => false,
-        // The service that judges is shown the normal form, so the endpoint must not be able to read anything else.
+        // The service that judges is shown the normal form, so the endpoint must not be able to
+        // read anything else.
         _ if route.has_path_judged()
             && PathReadings::of(sent).is_none_or(|readings| readings.all.len() > 1) =>
         {
@@ -132,7 +138,8 @@ fn decide(
     })))
 }
 
-/// Returns the start of the normalised path that the route's `strip_prefix` removes. Empty if the route has no `strip_prefix`.
+/// Returns the start of the normalised path that the route's `strip_prefix` removes. Empty if the
+/// route has no `strip_prefix`.
 fn stripped_prefix<'c>(route: &Route, checked: &'c CheckedRequest<'_>) -> &'c str {
     match &route.request.path {
         Some(PathRewrite::StripPrefix(prefix)) => checked
@@ -144,8 +151,8 @@ fn stripped_prefix<'c>(route: &Route, checked: &'c CheckedRequest<'_>) -> &'c st
     }
 }
 
-/// Strips the prefix from a raw path, and merges slashes unless the route keeps them. `None` if the first segments do not spell the prefix,
-/// as in `/./prefix`.
+/// Strips the prefix from a raw path, and merges slashes unless the route keeps them. `None` if the
+/// first segments do not spell the prefix, as in `/./prefix`.
 fn without_prefix(path: &[u8], prefix: &str, route: &Route) -> Option<Vec<u8>> {
     let mut path = if route.double_slash {
         path.to_vec()
@@ -175,8 +182,8 @@ struct ReadRequest<'r> {
 }
 
 impl ReadRequest<'_> {
-    /// Whether the unambiguous start of the path alone decides which route and rules apply, so that the ways in which an endpoint may
-    /// interpret the rest need not be checked.
+    /// Whether the unambiguous start of the path alone decides which route and rules apply, so that
+    /// the ways in which an endpoint may interpret the rest need not be checked.
     fn is_decided_by(&self, start: &StableStart) -> bool {
         let LiveRoute {
             route,
@@ -204,8 +211,8 @@ impl ReadRequest<'_> {
         )
     }
 
-    /// Whether `..` must not lead above the route's root: the path is rewritten, a service has a base path, or the route refuses such
-    /// paths.
+    /// Whether `..` must not lead above the route's root: the path is rewritten, a service has a
+    /// base path, or the route refuses such paths.
     fn is_confined(&self) -> bool {
         let route = &self.live.route;
         let has_base = route.sides().any(|service| service.base_path.is_some());
@@ -229,8 +236,8 @@ impl ReadRequest<'_> {
         })
     }
 
-    /// Checks that all ways in which an endpoint may interpret the path lead to the same route and rules. Returns these interpretations, as
-    /// callers would have to send them.
+    /// Checks that all ways in which an endpoint may interpret the path lead to the same route and
+    /// rules. Returns these interpretations, as callers would have to send them.
     fn check_readings(&self, rest: &str) -> Result<Vec<String>, Rejection> {
         let readings =
             PathReadings::of(rest).ok_or(Rejection::Path(PathRefusal::TooManyReadings))?;
@@ -263,7 +270,8 @@ impl ReadRequest<'_> {
         Ok(readings)
     }
 
-    /// Whether all readings are the same operation in the OpenAPI document of a fallback's or an operation's service.
+    /// Whether all readings are the same operation in the OpenAPI document of a fallback's or an
+    /// operation's service.
     fn are_of_one_service_operation(&self, readings: &PathReadings) -> bool {
         let route = &self.live.route;
         let Some(document) = route
@@ -291,8 +299,9 @@ impl ReadRequest<'_> {
             .all(|pair| operation(&pair[0]) == operation(&pair[1]))
     }
 
-    /// Describes the route or rule that applies to this interpretation of an ambiguous path, if the request has not been checked against
-    /// it. The text, such as "has no route", follows "which" in a message.
+    /// Describes the route or rule that applies to this interpretation of an ambiguous path, if the
+    /// request has not been checked against it. The text, such as "has no route", follows "which"
+    /// in a message.
     fn other_rule(&self, reading: &str) -> Result<Option<String>, Rejection> {
         let Self {
             live,

@@ -1,4 +1,5 @@
-//! Takes a slot in each concurrency limit of a route. The request holds the slots until its response or its tunnel has ended.
+//! Takes a slot in each concurrency limit of a route. The request holds the slots until its
+//! response or its tunnel has ended.
 
 use super::identify::Identification;
 use crate::{
@@ -13,8 +14,8 @@ use http::request::Parts;
 use smallvec::SmallVec;
 use std::time::Duration;
 
-/// The `Retry-After` of a concurrency limit. It is not known when a request will end, so callers are told the shortest time that
-/// `Retry-After` can express.
+/// The `Retry-After` of a concurrency limit. It is not known when a request will end, so callers
+/// are told the shortest time that `Retry-After` can express.
 pub const SLOT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The slots that one request holds in concurrency limits. Dropping them gives them back.
@@ -30,13 +31,15 @@ struct HeldSlot {
 
 pub enum SlotVerdict {
     Taken(Slot),
-    /// A slot of the concurrency limit is free, but is not taken because the request is only simulated, as by `shoal explain`.
+    /// A slot of the concurrency limit is free, but is not taken because the request is only
+    /// simulated, as by `shoal explain`.
     Free,
     Full,
 }
 
-/// Takes a slot in each concurrency limit of the route. This runs before the route's other limits, so that a request refused here is not
-/// charged to them. A caller that is refused anyway takes no slot.
+/// Takes a slot in each concurrency limit of the route. This runs before the route's other limits,
+/// so that a request refused here is not charged to them. A caller that is refused anyway takes no
+/// slot.
 #[inline]
 pub(in crate::request) fn take(
     live: &LiveRoute,
@@ -88,8 +91,8 @@ fn take_all(
 }
 
 impl HeldSlots {
-    /// Counts the request as granted by its concurrency limits, now that no later step has refused it, and moves the held slots out of
-    /// `self`.
+    /// Counts the request as granted by its concurrency limits, now that no later step has refused
+    /// it, and moves the held slots out of `self`.
     #[inline]
     pub(in crate::request) fn confirm(&mut self, live: &LiveRoute) -> Self {
         if let Some(slots) = &self.0 {

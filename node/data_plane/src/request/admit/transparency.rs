@@ -1,8 +1,9 @@
-//! Lets a `transparent` route, which passes requests on as sent, have the parts of a request head that the strict checks refuse or remove.
+//! Lets a `transparent` route, which passes requests on as sent, have the parts of a request head
+//! that the strict checks refuse or remove.
 //!
-//! The head is checked before its route is known. So the check sets aside the parts that only a transparent route accepts, and after
-//! routing [`begin`] either restores them or refuses the request. The steps in between do not see those parts. `sent_path.rs` does the same
-//! for the path.
+//! The head is checked before its route is known. So the check sets aside the parts that only a
+//! transparent route accepts, and after routing [`begin`] either restores them or refuses the
+//! request. The steps in between do not see those parts. `sent_path.rs` does the same for the path.
 
 use crate::{
     live::snapshot::{LiveRoute, TransparentRoutes},
@@ -24,7 +25,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, request::Parts};
 
 #[derive(Default)]
 pub(crate) struct SetAside {
-    /// The rejection that the request gets unless its route is `transparent`, which relaxes the checks of the request head.
+    /// The rejection that the request gets unless its route is `transparent`, which relaxes the
+    /// checks of the request head.
     refusal: Option<Rejection>,
     /// Why the path has no strict normal form.
     pub(in crate::request) path_error: Option<TargetError>,
@@ -41,7 +43,8 @@ fn routes_of<'s>(arrival: &Arrival<'_, 's>) -> Option<&'s TransparentRoutes> {
         .filter(|routes| routes.are_at(&arrival.connection.listener.name))
 }
 
-/// Checks a request head again with the limits for `transparent` (pass-through) routes, after the listener's own limits have refused it.
+/// Checks a request head again with the limits for `transparent` (pass-through) routes, after the
+/// listener's own limits have refused it.
 #[cold]
 pub(in crate::request) fn check_head(
     error: RequestHeadError,
@@ -60,7 +63,8 @@ pub(in crate::request) fn check_head(
     Ok(head)
 }
 
-/// Normalises a path leniently after strict normalisation has failed, so that a `transparent` (pass-through) route can still match it.
+/// Normalises a path leniently after strict normalisation has failed, so that a `transparent`
+/// (pass-through) route can still match it.
 #[cold]
 pub(in crate::request) fn read_path(
     error: TargetError,
@@ -74,8 +78,8 @@ pub(in crate::request) fn read_path(
     Ok(request_target::normalise_leniently(arrival.uri.path())?)
 }
 
-/// Sets aside the headers with underscores in their names if the listener drops such headers. If it keeps them, only those are set aside
-/// that would be one of shoal's reserved headers with hyphens.
+/// Sets aside the headers with underscores in their names if the listener drops such headers. If it
+/// keeps them, only those are set aside that would be one of shoal's reserved headers with hyphens.
 #[cold]
 pub(in crate::request) fn take_underscored(
     headers: &mut HeaderMap,
@@ -92,8 +96,9 @@ pub(in crate::request) fn take_underscored(
     }
 }
 
-/// Refuses a request that has failed the strict checks of its head, unless it is for a `transparent` (pass-through) route. Built-in paths,
-/// logins and redirects then need not handle such requests.
+/// Refuses a request that has failed the strict checks of its head, unless it is for a
+/// `transparent` (pass-through) route. Built-in paths, logins and redirects then need not handle
+/// such requests.
 #[cold]
 pub(in crate::request) fn require_route(
     checked: &CheckedRequest<'_>,
@@ -132,8 +137,9 @@ pub(in crate::request) fn require_route(
     }
 }
 
-/// Gives a `transparent` (pass-through) route the parts of the request head that the strict checks have set aside, or refuses the request.
-/// To be called as soon as the route is known, so that its rules see the request that its endpoint gets.
+/// Gives a `transparent` (pass-through) route the parts of the request head that the strict checks
+/// have set aside, or refuses the request. To be called as soon as the route is known, so that its
+/// rules see the request that its endpoint gets.
 #[inline(always)]
 pub(in crate::request) fn begin(
     live: &LiveRoute,
@@ -206,7 +212,8 @@ fn give_back(
     Ok(())
 }
 
-/// Whether this header, with its underscores read as hyphens as an endpoint may do, is one that shoal sets, removes or bases a decision on.
+/// Whether this header, with its underscores read as hyphens as an endpoint may do, is one that
+/// shoal sets, removes or bases a decision on.
 fn imitates(name: &HeaderName, live: &LiveRoute, host: &str, arrival: &Arrival<'_, '_>) -> bool {
     let hyphened = head_checks::hyphened(name);
     head_checks::is_reserved(&hyphened)

@@ -155,7 +155,8 @@ fn account_of(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Optio
     )
 }
 
-/// Returns the change that a request asks for, or `None` if it only reads. `body` is `None` if it is too long.
+/// Returns the change that a request asks for, or `None` if it only reads. `body` is `None` if it
+/// is too long.
 fn change_of(
     method: &Method,
     path: &[&str],

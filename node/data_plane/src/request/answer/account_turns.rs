@@ -1,5 +1,6 @@
-//! Lets accounts use the records one at a time, so that they hold one thread at most. The requests of an account first wait for each
-//! other, so that no number of them delays another account by more than one.
+//! Lets accounts use the records one at a time, so that they hold one thread at most. The requests
+//! of an account first wait for each other, so that no number of them delays another account by
+//! more than one.
 
 use cluster::lock;
 use std::{

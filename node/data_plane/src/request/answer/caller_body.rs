@@ -12,7 +12,8 @@ use http::{Version, header, request::Parts};
 use http_body::Body as _;
 use std::{future::poll_fn, pin::Pin, time::Duration};
 
-/// How much of an unneeded body is read and discarded, so that the connection can carry another request.
+/// How much of an unneeded body is read and discarded, so that the connection can carry another
+/// request.
 const DISCARDED_MAX: u64 = 64 * 1024;
 
 /// The timeout for reading and discarding an unneeded request body.
@@ -29,8 +30,8 @@ pub(in crate::request) fn is_unneeded(body: &IncomingBody, admission: &Admission
             })
 }
 
-/// Reads and discards an unneeded request body if that lets an HTTP/1 connection carry another request. Otherwise notes that the body is
-/// unread.
+/// Reads and discards an unneeded request body if that lets an HTTP/1 connection carry another
+/// request. Otherwise notes that the body is unread.
 pub(in crate::request) async fn discard(
     body: &mut IncomingBody,
     parts: &Parts,
@@ -40,13 +41,14 @@ pub(in crate::request) async fn discard(
         *body = IncomingBody::Empty;
         return;
     }
-    // A caller that sends `Expect: 100-continue` is not told to go on, so its body is not read. HTTP/2 ends this stream alone, and the
-    // connection stays open.
+    // A caller that sends `Expect: 100-continue` is not told to go on, so its body is not read.
+    // HTTP/2 ends this stream alone, and the connection stays open.
     let is_skippable = context.is_h1() && !parts.headers.contains_key(header::EXPECT);
     context.has_unread_body = !(is_skippable && read_to_end(body).await);
 }
 
-/// Reads and discards a request body. Returns false if that exceeds `DISCARDED_MAX` or `DISCARD_TIMEOUT`.
+/// Reads and discards a request body. Returns false if that exceeds `DISCARDED_MAX` or
+/// `DISCARD_TIMEOUT`.
 async fn read_to_end(body: &mut IncomingBody) -> bool {
     if body.size_hint().lower() > DISCARDED_MAX {
         return false;
@@ -67,7 +69,8 @@ async fn read_to_end(body: &mut IncomingBody) -> bool {
         .unwrap_or(false)
 }
 
-/// Reads a short body, which has to arrive within this time as a whole. `None` if it is longer than `max` bytes; the rest is not read.
+/// Reads a short body, which has to arrive within this time as a whole. `None` if it is longer than
+/// `max` bytes; the rest is not read.
 pub(crate) async fn read_whole(
     mut body: IncomingBody,
     max: usize,
@@ -90,7 +93,8 @@ pub(crate) async fn read_whole(
         .unwrap_or(Err(Rejection::BodyTooSlow))
 }
 
-/// Whether an HTTP/2 request has `Content-Length: 0` but has not ended its stream, on a route whose action reads the body.
+/// Whether an HTTP/2 request has `Content-Length: 0` but has not ended its stream, on a route whose
+/// action reads the body.
 #[inline]
 pub(in crate::request) fn is_declared_empty(
     body: &IncomingBody,
@@ -106,8 +110,8 @@ pub(in crate::request) fn is_declared_empty(
             .is_some_and(|length| length == "0")
 }
 
-/// Waits for the end of an HTTP/2 stream with `Content-Length: 0`, and refuses the request if data follows. An HTTP/1.1 endpoint would
-/// parse such data as another request.
+/// Waits for the end of an HTTP/2 stream with `Content-Length: 0`, and refuses the request if data
+/// follows. An HTTP/1.1 endpoint would parse such data as another request.
 pub(in crate::request) async fn confirm_empty(
     body: &mut IncomingBody,
     connection: &ConnectionContext,

@@ -1,4 +1,5 @@
-//! Answers requests that end before a route's action runs, such as CORS preflights, redirects to HTTPS and requests for built-in paths.
+//! Answers requests that end before a route's action runs, such as CORS preflights, redirects to
+//! HTTPS and requests for built-in paths.
 
 use super::{
     listener_paths::{self, ListenerPath},
@@ -28,7 +29,8 @@ pub enum EarlyAnswer<'a> {
     Rejected(Rejection),
     /// The request is for a built-in path of the listener, such as `/metrics`.
     Page(ListenerPath, Box<CheckedRequest<'a>>),
-    /// A request for a path of the browser login, such as its callback, or a navigation that is redirected to sign in.
+    /// A request for a path of the browser login, such as its callback, or a navigation that is
+    /// redirected to sign in.
     Login(Box<LoginVisit>),
     /// A CORS preflight for this method.
     Preflight {
@@ -74,7 +76,8 @@ pub(in crate::request) async fn respond(
     match answer {
         EarlyAnswer::Rejected(why) => Err(why),
         EarlyAnswer::Page(page, mut checked) => {
-            // Issuing a token may take the hash of a password. Other pages cost little, and are needed most under overload.
+            // Issuing a token may take the hash of a password. Other pages cost little, and are
+            // needed most under overload.
             if page.is_costly() {
                 let admitted = bans::check(&checked, None, context)
                     .and_then(|()| pressure::admit(context, || Importance::Normal));

@@ -1,4 +1,5 @@
-//! Stores a request in the queue of its route, and answers 202 once the disk or the broker has confirmed it. `delivery` sends it later.
+//! Stores a request in the queue of its route, and answers 202 once the disk or the broker has
+//! confirmed it. `delivery` sends it later.
 
 mod message_key;
 mod status_page;
@@ -25,7 +26,8 @@ use std::{num::NonZeroU64, sync::Arc};
 pub(in crate::request) const X_SHOAL_MESSAGE_ID: HeaderName =
     HeaderName::from_static("x-shoal-message-id");
 
-/// The caller's headers that every queued message keeps: those about its body, its preconditions and its trace.
+/// The caller's headers that every queued message keeps: those about its body, its preconditions
+/// and its trace.
 const KEPT: &str = "content-type content-encoding content-language content-range idempotency-key \
                     if if-match if-none-match if-unmodified-since via traceparent tracestate b3 \
                     x-b3-traceid x-b3-spanid x-b3-parentspanid x-b3-sampled x-b3-flags";
@@ -34,11 +36,13 @@ const KEPT: &str = "content-type content-encoding content-language content-range
 pub(in crate::request) const EXPOSED: [HeaderName; 3] =
     [header::LOCATION, header::RETRY_AFTER, X_SHOAL_MESSAGE_ID];
 
-/// An internal header that marks a queued message whose outcome the caller can poll on a status page. The header is not delivered.
+/// An internal header that marks a queued message whose outcome the caller can poll on a status
+/// page. The header is not delivered.
 pub(in crate::request) const X_SHOAL_HAS_PAGE: HeaderName =
     HeaderName::from_static("x-shoal-has-page");
 
-/// Returns the route's `enqueue` settings if this request is to be stored in a queue, which may depend on `Prefer: respond-async`.
+/// Returns the route's `enqueue` settings if this request is to be stored in a queue, which may
+/// depend on `Prefer: respond-async`.
 pub fn of<'a>(live: &'a LiveRoute, headers: &HeaderMap) -> Option<&'a Enqueue> {
     live.route
         .enqueue
@@ -46,7 +50,8 @@ pub fn of<'a>(live: &'a LiveRoute, headers: &HeaderMap) -> Option<&'a Enqueue> {
         .filter(|enqueue| !enqueue.is_on_request || prefers_async(headers))
 }
 
-/// Whether the request has `Prefer: respond-async` (RFC 7240). Commas within quotes separate nothing.
+/// Whether the request has `Prefer: respond-async` (RFC 7240). Commas within quotes separate
+/// nothing.
 fn prefers_async(headers: &HeaderMap) -> bool {
     let unquoted = headers
         .get_all("prefer")
@@ -98,7 +103,8 @@ fn queue_of<'a>(admitted: &AdmittedRequest<'a>) -> &'a Enqueue {
         .expect("only such a route has these actions")
 }
 
-/// Stores a request in its route's queue. `changed` are the headers that processors and external services have set.
+/// Stores a request in its route's queue. `changed` are the headers that processors and external
+/// services have set.
 async fn store_request(
     forward: &mut PreparedForward<'_>,
     enqueue: &Enqueue,
@@ -161,7 +167,8 @@ async fn store_request(
     })
 }
 
-/// Returns the challenge of Slack's URL verification request. Slack sends events only to a URL that echoes it.
+/// Returns the challenge of Slack's URL verification request. Slack sends events only to a URL that
+/// echoes it.
 fn slack_challenge(
     body: &[u8],
     admitted: &AdmittedRequest<'_>,
@@ -180,7 +187,8 @@ fn slack_challenge(
         .then(|| json_field::text(body, "challenge"))?
 }
 
-/// Stores a message in a queue, and waits for the confirmation for as long as the queue's configuration allows.
+/// Stores a message in a queue, and waits for the confirmation for as long as the queue's
+/// configuration allows.
 pub(in crate::request) async fn store_message(
     (message, former): (Message, Option<FormerKey>),
     group: Option<&[u8]>,
@@ -217,8 +225,8 @@ pub(in crate::request) async fn store_message(
         .unwrap_or(Err(QueueRefusal::Unconfirmed))
 }
 
-/// Reads the request body and builds the message for the queue. Also returns the request's value for the `group` key of the route's
-/// `enqueue` settings.
+/// Reads the request body and builds the message for the queue. Also returns the request's value
+/// for the `group` key of the route's `enqueue` settings.
 async fn message_of(
     forward: &mut PreparedForward<'_>,
     enqueue: &Enqueue,
@@ -309,8 +317,8 @@ async fn message_of(
     ))
 }
 
-/// Returns the headers that a queued message keeps: those that describe the body, the trace and the caller, and those that the route names
-/// or sets. Credentials are never stored.
+/// Returns the headers that a queued message keeps: those that describe the body, the trace and the
+/// caller, and those that the route names or sets. Credentials are never stored.
 fn kept_headers(
     all: &HeaderMap,
     enqueue: &Enqueue,

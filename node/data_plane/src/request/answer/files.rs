@@ -1,6 +1,8 @@
-//! Serves static files from a route's directory, with conditional and range requests (RFC 9110, sections 13 and 14).
+//! Serves static files from a route's directory, with conditional and range requests (RFC 9110,
+//! sections 13 and 14).
 //!
-//! `lookup` selects the file, and `body` reads it. Both do their blocking disk I/O outside the worker threads.
+//! `lookup` selects the file, and `body` reads it. Both do their blocking disk I/O outside the
+//! worker threads.
 
 mod body;
 mod lookup;
@@ -30,10 +32,12 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request
 use lookup::{FileSearch, Found, OpenFile};
 use std::{path::PathBuf, time::Duration};
 
-/// The timeout for opening a static file or reading a chunk of it, including the time spent queued behind other disk operations.
+/// The timeout for opening a static file or reading a chunk of it, including the time spent queued
+/// behind other disk operations.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Serves a static file on a route that has no service. Methods other than GET and HEAD are refused.
+/// Serves a static file on a route that has no service. Methods other than GET and HEAD are
+/// refused.
 pub(in crate::request) async fn answer(
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,
@@ -46,7 +50,8 @@ pub(in crate::request) async fn answer(
     }
 }
 
-/// Serves a static file if the request names one, by replacing `action` with the response. Otherwise the request goes on to the service.
+/// Serves a static file if the request names one, by replacing `action` with the response.
+/// Otherwise the request goes on to the service.
 pub(in crate::request) async fn try_first(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
@@ -103,7 +108,8 @@ fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// Returns the static file that the request path names, or the index file if the path ends with a slash. `None` if it can name neither.
+/// Returns the static file that the request path names, or the index file if the path ends with a
+/// slash. `None` if it can name neither.
 pub fn wanted_file(admitted: &AdmittedRequest<'_>) -> Option<PathBuf> {
     let route = &admitted.live_route.route;
     lookup::wanted(
@@ -117,8 +123,8 @@ pub fn wanted_file(admitted: &AdmittedRequest<'_>) -> Option<PathBuf> {
     )
 }
 
-/// Looks up a static file and builds its response. The headers `asked` say which coding and range are wanted, and `sent` are those by which
-/// the route was found.
+/// Looks up a static file and builds its response. The headers `asked` say which coding and range
+/// are wanted, and `sent` are those by which the route was found.
 async fn respond(
     admitted: &AdmittedRequest<'_>,
     (asked, sent): (&HeaderMap, &HeaderMap),
@@ -277,7 +283,8 @@ fn file_response(
     Ok(response)
 }
 
-/// Whether the request's `If-Match` or `If-Unmodified-Since` fails, as when a caller resumes the download of a file that has changed.
+/// Whether the request's `If-Match` or `If-Unmodified-Since` fails, as when a caller resumes the
+/// download of a file that has changed.
 fn has_changed(asked: &HeaderMap, own: &HeaderMap) -> bool {
     if asked.contains_key(header::IF_MATCH) {
         let mut tags = asked

@@ -1,5 +1,5 @@
-//! The built-in paths that a listener serves in addition to its routes: health, metrics, ACME challenge responses, callers' own limits and
-//! usage, and Envoy's rate limit service.
+//! The built-in paths that a listener serves in addition to its routes: health, metrics, ACME
+//! challenge responses, callers' own limits and usage, and Envoy's rate limit service.
 
 mod envoy_decision;
 mod envoy_service;
@@ -68,7 +68,8 @@ pub enum ListenerPath {
     Challenge,
     /// The gRPC method that Envoy's rate limit filter calls.
     EnvoyLimits,
-    /// The OAuth protected resource metadata (RFC 9728), which tells clients of a route with `mcp` where to get tokens.
+    /// The OAuth protected resource metadata (RFC 9728), which tells clients of a route with `mcp`
+    /// where to get tokens.
     Resource,
 }
 
@@ -79,7 +80,8 @@ pub enum HealthProbe {
     Started,
 }
 
-/// What the listener's built-in paths, such as `/auth` and `/metrics`, need in addition to the request's context.
+/// What the listener's built-in paths, such as `/auth` and `/metrics`, need in addition to the
+/// request's context.
 pub struct ListenerPaths {
     token_service: Arc<TokenService>,
     /// Sends requests to the issuers of logins.
@@ -127,7 +129,8 @@ impl HealthProbe {
 }
 
 impl ListenerPath {
-    /// Returns the built-in page, such as `/readyz`, at the request's path, if the listener serves it.
+    /// Returns the built-in page, such as `/readyz`, at the request's path, if the listener serves
+    /// it.
     #[inline]
     pub(crate) fn of(
         request: &CheckedRequest<'_>,
@@ -160,7 +163,8 @@ impl ListenerPath {
         self == Self::EnvoyLimits || self.is_costly()
     }
 
-    /// Whether an overloaded node refuses requests for this page. Envoy's rate limit call is not refused: Envoy would let its request pass.
+    /// Whether an overloaded node refuses requests for this page. Envoy's rate limit call is not
+    /// refused: Envoy would let its request pass.
     pub(in crate::request) fn is_costly(self) -> bool {
         matches!(self, Self::Token(page) if page.takes_form())
     }
@@ -264,8 +268,8 @@ pub(in crate::request) async fn serve_page(
     Ok(own_answer(response, context))
 }
 
-/// Whether the request is an ACME challenge for one of `names`. Challenges for other hosts go on to the routes: their endpoints may order
-/// certificates of their own.
+/// Whether the request is an ACME challenge for one of `names`. Challenges for other hosts go on to
+/// the routes: their endpoints may order certificates of their own.
 #[inline(never)]
 fn is_challenge(request: &CheckedRequest<'_>, names: &[Arc<str>]) -> bool {
     request.path.text.starts_with(ACME_CHALLENGE_PATH)
@@ -274,8 +278,8 @@ fn is_challenge(request: &CheckedRequest<'_>, names: &[Arc<str>]) -> bool {
             .is_ok()
 }
 
-/// Returns the response to an ACME challenge. `None` unless the token is that of the latest order for this host, whichever node has placed
-/// it.
+/// Returns the response to an ACME challenge. `None` unless the token is that of the latest order
+/// for this host, whichever node has placed it.
 fn challenge_answer(
     environment: &RequestEnvironment,
     request: &CheckedRequest<'_>,
@@ -393,12 +397,14 @@ const FRESH: Duration = Duration::from_secs(1);
 /// The most `/ratelimit/status` pages that are cached.
 const CACHED_MAX: usize = 4096;
 
-/// The key of a cached `/ratelimit/status` page: the caller's credential, and the key that each of its limits counts it by.
+/// The key of a cached `/ratelimit/status` page: the caller's credential, and the key that each of
+/// its limits counts it by.
 type LimitStatusKey = (Credential, Vec<u64>);
 
 type CachedResponses = HashMap<LimitStatusKey, (Instant, Bytes)>;
 
-/// A short-lived cache of the `/ratelimit/status` pages of callers. Each is valid for the duration `FRESH`.
+/// A short-lived cache of the `/ratelimit/status` pages of callers. Each is valid for the duration
+/// `FRESH`.
 #[derive(Default)]
 struct LimitStatusCache(Mutex<CachedResponses>);
 
@@ -422,7 +428,8 @@ impl LimitStatusCache {
     }
 }
 
-/// Authenticates the caller of a built-in path that requires a credential, such as `/ratelimit/status`.
+/// Authenticates the caller of a built-in path that requires a credential, such as
+/// `/ratelimit/status`.
 fn caller(
     checked: &CheckedRequest<'_>,
     parts: &Parts,
@@ -443,7 +450,8 @@ fn caller(
     bans::check(checked, caller.identity(), context)?;
     let identified = match caller {
         Identification::Decided(identified) => identified?,
-        // The page is for those who call routes: what such a call takes to find out is remembered then.
+        // The page is for those who call routes: what such a call takes to find out is remembered
+        // then.
         Identification::Pending(_) => None,
     };
     identified.ok_or_else(no_credentials)
@@ -572,8 +580,8 @@ pub(super) struct CallerLimit {
     usage: KeyUsageReport,
 }
 
-/// Returns the caller's use of one limit. `None` where the limit is for other plans, is in shadow mode, or counts by a part of a route's
-/// path.
+/// Returns the caller's use of one limit. `None` where the limit is for other plans, is in shadow
+/// mode, or counts by a part of a route's path.
 fn usage(
     environment: &RequestEnvironment,
     live: &LiveRoute,

@@ -79,7 +79,8 @@ fn render_target(template: &PathTemplate, route: &Route, path: &str) -> Result<S
     Ok(target)
 }
 
-/// Status and `Location` for a request over http that no route takes, if its listener redirects to https.
+/// Status and `Location` for a request over http that no route takes, if its listener redirects to
+/// https.
 pub(crate) fn to_https(
     listener: &ListenerConfig,
     checked: &CheckedRequest<'_>,
@@ -103,7 +104,8 @@ pub(crate) fn to_https(
     Ok((redirect.status, location))
 }
 
-/// Returns a path with exactly one leading slash. Browsers would take what follows two slashes, or a slash and a backslash, for a host.
+/// Returns a path with exactly one leading slash. Browsers would take what follows two slashes, or
+/// a slash and a backslash, for a host.
 pub(in crate::request) fn with_one_slash(path: &str) -> String {
     format!("/{}", path.trim_start_matches(['/', '\\', '\t']))
 }

@@ -1,6 +1,8 @@
-//! The OAuth 2.0 endpoints (RFC 6749) that issue tokens to clients and users, on listeners with `serve = ["auth"]`.
+//! The OAuth 2.0 endpoints (RFC 6749) that issue tokens to clients and users, on listeners with
+//! `serve = ["auth"]`.
 //!
-//! Any node can issue a token, and every node can verify it, because clients, secrets and signing keys are replicated to all nodes.
+//! Any node can issue a token, and every node can verify it, because clients, secrets and signing
+//! keys are replicated to all nodes.
 
 mod assertion;
 mod client_authentication;
@@ -66,9 +68,11 @@ pub(crate) struct TokenRequest<'a> {
     /// The scheme and host that the caller has used, as a URL.
     pub(crate) address: String,
     pub(crate) client_ip: IpAddr,
-    /// Whether the request is safe from eavesdropping: it came by HTTPS, or to a listener that binds only loopback addresses.
+    /// Whether the request is safe from eavesdropping: it came by HTTPS, or to a listener that
+    /// binds only loopback addresses.
     pub(crate) is_private: bool,
-    /// The client or user, for the access log. If the request is refused, it is the one that the caller has named.
+    /// The client or user, for the access log. If the request is refused, it is the one that the
+    /// caller has named.
     pub(crate) caller: OnceLock<Arc<Identity>>,
 }
 
@@ -122,7 +126,8 @@ impl TokenPath {
     }
 }
 
-/// Answers a request to the token service. Returns the response, and the name of its OAuth error, if any.
+/// Answers a request to the token service. Returns the response, and the name of its OAuth error,
+/// if any.
 pub(crate) async fn respond(
     page: TokenPath,
     service: &Arc<TokenService>,
@@ -228,8 +233,8 @@ async fn respond_to_form(
     }
 }
 
-/// Issues a token by the resource owner password grant (RFC 6749, section 4.3). A client need not prove itself; if it shows a secret, that
-/// has to be right.
+/// Issues a token by the resource owner password grant (RFC 6749, section 4.3). A client need not
+/// prove itself; if it shows a secret, that has to be right.
 async fn issue_to_user(
     service: &Arc<TokenService>,
     config: &TokensConfig,
@@ -402,7 +407,8 @@ fn write_revocation(
         .map_err(|why| OAuthError::unavailable(format!("the token was not revoked: {why}")))
 }
 
-/// Writes a change to a replicated record, such as a signing key, on this node, and sends it to the other nodes. Blocks.
+/// Writes a change to a replicated record, such as a signing key, on this node, and sends it to the
+/// other nodes. Blocks.
 fn write_and_send(service: &TokenService, edit: RecordEdit) -> Result<Record, RecordWriteError> {
     let id = edit.id;
     let changed = service.records.write(vec![edit])?;
@@ -490,7 +496,8 @@ fn metadata(config: &TokensConfig, address: &str) -> Value {
         "introspection_endpoint": format!("{issuer}{}", config.introspection_path()),
         "jwks_uri": format!("{issuer}{JWKS_PATH}"),
         "grant_types_supported": grants,
-        // Nobody signs in by a browser here, but the member is required and must not be empty (RFC 8414, sections 2 and 3.2).
+        // Nobody signs in by a browser here, but the member is required and must not be empty (RFC
+        // 8414, sections 2 and 3.2).
         "response_types_supported": ["none"],
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": ["RS256"],

@@ -7,8 +7,8 @@ use crate::{
 use http::{HeaderValue, Response, header, request::Parts};
 use std::{borrow::Cow, sync::Arc};
 
-/// Builds the rejection of a request whose head could not be parsed. `request` stands in for the one that could not be parsed, and the log
-/// names the real cause.
+/// Builds the rejection of a request whose head could not be parsed. `request` stands in for the
+/// one that could not be parsed, and the log names the real cause.
 pub(crate) fn reject_unread(
     caller: &Arc<ConnectionContext>,
     request: &Parts,

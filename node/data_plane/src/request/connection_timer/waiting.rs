@@ -1,5 +1,5 @@
-//! Detects connections that hold memory for an idle or stalled caller. A node that is short of memory closes such connections before their
-//! timeouts expire.
+//! Detects connections that hold memory for an idle or stalled caller. A node that is short of
+//! memory closes such connections before their timeouts expire.
 
 use super::ConnectionTimer;
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
@@ -12,8 +12,9 @@ pub(crate) enum CallerWait {
 }
 
 impl ConnectionTimer {
-    /// Returns how the caller has kept the connection waiting for at least the duration `most`: stalled or idle. `None` if the connection
-    /// makes progress, or if a request may be waiting for an endpoint.
+    /// Returns how the caller has kept the connection waiting for at least the duration `most`:
+    /// stalled or idle. `None` if the connection makes progress, or if a request may be waiting for
+    /// an endpoint.
     pub(crate) fn waits_for_caller(&self, most: Duration) -> Option<CallerWait> {
         let now = self.world.now();
         let is_old = |nanos| now.saturating_duration_since(self.at(nanos)) >= most;
@@ -43,8 +44,8 @@ impl ConnectionTimer {
         })
     }
 
-    /// Whether the caller has left an HTTP/2 response unread for the duration `most`. That is so if more streams have stalled than there
-    /// are requests that may be waiting for an endpoint.
+    /// Whether the caller has left an HTTP/2 response unread for the duration `most`. That is so if
+    /// more streams have stalled than there are requests that may be waiting for an endpoint.
     pub(crate) fn has_unread_response(&self, most: Duration) -> bool {
         let at_endpoints = self
             .active
@@ -53,7 +54,8 @@ impl ConnectionTimer {
         self.streams().count_stalled(self.world.now(), most) > at_endpoints
     }
 
-    /// Records that a request body upload has begun or made progress or, with `false`, that it is complete.
+    /// Records that a request body upload has begun or made progress or, with `false`, that it is
+    /// complete.
     pub(crate) fn set_uploading(&self, is_uploading: bool) {
         self.upload_read.store(
             if is_uploading {

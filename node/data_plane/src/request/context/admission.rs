@@ -1,5 +1,5 @@
-//! The side effects of admitting a real request, as opposed to a simulated one: it is counted against limits, wrong passwords are counted,
-//! and the results are recorded in its context.
+//! The side effects of admitting a real request, as opposed to a simulated one: it is counted
+//! against limits, wrong passwords are counted, and the results are recorded in its context.
 
 use crate::{
     cache::key::KeyWriter,
@@ -55,7 +55,8 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// The longest body that is processed on a worker thread, in bytes. Longer ones go to another thread.
+/// The longest body that is processed on a worker thread, in bytes. Longer ones go to another
+/// thread.
 const QUICK_BODY_MAX: usize = 64 << 10;
 
 impl RequestContext {
@@ -221,7 +222,8 @@ impl AdmitHooks for RequestContext {
     }
 
     fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool) {
-        // The access log names the client of a refused key, too, so that operators know which client to tell.
+        // The access log names the client of a refused key, too, so that operators know which
+        // client to tell.
         self.report.identity = Some(identity.clone());
         self.report.has_refused_credential = is_refused;
     }

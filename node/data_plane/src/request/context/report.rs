@@ -1,4 +1,5 @@
-//! Records a finished request in the metrics, the access log, the list of recent requests and traces.
+//! Records a finished request in the metrics, the access log, the list of recent requests and
+//! traces.
 
 mod outcome;
 mod symptoms;
@@ -66,7 +67,8 @@ pub struct RequestReport {
     pub(crate) unrouted: Unrouted,
     /// The caller, also if its credential was refused.
     pub(crate) identity: Option<Arc<Identity>>,
-    /// Whether the caller's credential was revoked, has expired, or was used from a network that it does not allow.
+    /// Whether the caller's credential was revoked, has expired, or was used from a network that it
+    /// does not allow.
     pub(crate) has_refused_credential: bool,
     /// The limit that has refused the request.
     pub(super) limit: Option<config::LimitName>,
@@ -79,8 +81,8 @@ pub struct RequestReport {
     /// Why a body or a parameter was refused, or would be outside shadow mode.
     pub(crate) body_problem: Option<Box<str>>,
     pub(crate) rules: Option<Box<RuleNotes>>,
-    /// Whether the request head could not be read. The access log has separate lines for such requests, and only those with a
-    /// troubleshooting hint are kept among the recent requests.
+    /// Whether the request head could not be read. The access log has separate lines for such
+    /// requests, and only those with a troubleshooting hint are kept among the recent requests.
     pub(crate) is_unread_request: bool,
     /// The status of the response. `None` until its head is ready.
     pub(super) status: Option<StatusCode>,
@@ -92,7 +94,8 @@ pub struct RequestReport {
     /// The error that a client of `/auth` got, by its name in OAuth 2.0.
     pub(crate) oauth_error: Option<&'static str>,
     pub(crate) bytes_out: u64,
-    /// The HTTP status of shoal's own rejection, if any. It is kept separately because a gRPC response always has the status 200.
+    /// The HTTP status of shoal's own rejection, if any. It is kept separately because a gRPC
+    /// response always has the status 200.
     rejected_with: Option<StatusCode>,
     rejection_title: &'static str,
 }
@@ -106,7 +109,8 @@ pub(crate) struct RemainingLimit {
     pub(crate) burst: u64,
 }
 
-/// What logs, metrics and traces need of a finished request in addition to its `RequestReport`, such as its attempts and duration.
+/// What logs, metrics and traces need of a finished request in addition to its `RequestReport`,
+/// such as its attempts and duration.
 #[derive(Clone, Copy)]
 pub(super) struct EndedRequest<'a> {
     pub(super) connection: &'a ConnectionContext,
@@ -128,7 +132,8 @@ impl RequestReport {
         let wall = world.wall_time();
         let headers = &request.headers;
         let trusted = snapshot.is_trusted(connection.address.ip());
-        // The id of a trace that begins here has the same random numbers, which cost more than most else here.
+        // The id of a trace that begins here has the same random numbers, which cost more than most
+        // else here.
         let [high, low, span] = world.random_triple();
         let chance = [high, low];
         let request_id = RequestId::of(headers, trusted, wall, chance);
@@ -177,7 +182,8 @@ impl RequestReport {
         self.error_code == Some(ErrorCode::Banned)
     }
 
-    /// Returns what logs and spans show as the error code: shoal's own, or else the OAuth error of the token service.
+    /// Returns what logs and spans show as the error code: shoal's own, or else the OAuth error of
+    /// the token service.
     pub(super) fn error_text(&self) -> Option<&'static str> {
         self.error_code.map(ErrorCode::as_str).or(self.oauth_error)
     }
@@ -221,14 +227,16 @@ impl RequestReport {
         self.route.as_ref().map(|live| &*live.route)
     }
 
-    /// Sets the troubleshooting hint, if one is given. A later hint is nearer to the cause, and replaces an earlier one.
+    /// Sets the troubleshooting hint, if one is given. A later hint is nearer to the cause, and
+    /// replaces an earlier one.
     pub(super) fn set_hint(&mut self, hint: Option<Hint>) {
         if hint.is_some() {
             self.rules.get_or_insert_default().hint = hint;
         }
     }
 
-    /// Logs the request's troubleshooting hint if it is new. The hint is kept for the request's log entry only if the request has failed.
+    /// Logs the request's troubleshooting hint if it is new. The hint is kept for the request's log
+    /// entry only if the request has failed.
     #[inline(never)]
     pub(super) fn settle_hint(
         &mut self,
@@ -253,7 +261,8 @@ impl RequestReport {
         rules.hint.take_if(|_| !has_failed);
     }
 
-    /// Records a finished request in the metrics, logs and traces. `status` is that of its response, or a substitute if there was none.
+    /// Records a finished request in the metrics, logs and traces. `status` is that of its
+    /// response, or a substitute if there was none.
     pub(super) fn submit(&self, ended: &EndedRequest<'_>, status: StatusCode) {
         let EndedRequest {
             connection,
@@ -387,7 +396,8 @@ impl RequestReport {
         );
     }
 
-    /// Writes the request to the access log and to the list of recent requests, if it qualifies for each.
+    /// Writes the request to the access log and to the list of recent requests, if it qualifies for
+    /// each.
     fn log(
         &self,
         ended: &EndedRequest<'_>,

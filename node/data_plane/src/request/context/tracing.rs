@@ -1,7 +1,8 @@
-//! Distributed tracing for one request, active only with `[telemetry.otlp]`: propagates the trace context to endpoints, and builds the
-//! request's spans.
+//! Distributed tracing for one request, active only with `[telemetry.otlp]`: propagates the trace
+//! context to endpoints, and builds the request's spans.
 //!
-//! Spans are built after the request has ended, so that failed and slow requests get spans even if they were not sampled.
+//! Spans are built after the request has ended, so that failed and slow requests get spans even if
+//! they were not sampled.
 
 use super::{
     RequestContext,
@@ -23,14 +24,16 @@ use config::ErrorCode;
 use http::{HeaderMap, HeaderValue, StatusCode, header, uri::PathAndQuery};
 use std::time::Duration;
 
-/// The initial size of the buffer for a request's encoded trace spans, in bytes: enough for two spans.
+/// The initial size of the buffer for a request's encoded trace spans, in bytes: enough for two
+/// spans.
 const SPANS_SIZE: usize = 1536;
 
-/// The tracing state of a request. Every request has it while traces are on, and most get no span, so it holds only what would be gone when
-/// the request ends.
+/// The tracing state of a request. Every request has it while traces are on, and most get no span,
+/// so it holds only what would be gone when the request ends.
 pub(super) struct RequestTracing {
     is_sampled: bool,
-    /// Whether the trace is propagated to endpoints. Otherwise they get what the caller has sent, or nothing.
+    /// Whether the trace is propagated to endpoints. Otherwise they get what the caller has sent,
+    /// or nothing.
     is_told: bool,
     /// Whether the caller has sent a gRPC call. `grpc_status` is the status that it has got.
     is_grpc: bool,
@@ -45,7 +48,8 @@ pub(super) struct RequestTracing {
 }
 
 impl RequestTracing {
-    /// Starts tracing a request. Returns `None` if no traces are sent. `logged` are the headers that are kept for the access log.
+    /// Starts tracing a request. Returns `None` if no traces are sent. `logged` are the headers
+    /// that are kept for the access log.
     pub(super) fn begin(
         snapshot: &Snapshot,
         headers: &HeaderMap,
@@ -67,7 +71,8 @@ impl RequestTracing {
         );
         Some(Self {
             is_sampled,
-            // A trace that the caller wants recorded, and that is not, must not be recorded by the services either.
+            // A trace that the caller wants recorded, and that is not, must not be recorded by the
+            // services either.
             is_told: is_sampled || asked == Some(true),
             is_grpc: false,
             grpc_status: None,
@@ -84,7 +89,8 @@ impl RequestTracing {
 }
 
 impl RequestContext {
-    /// Begins the span of a call, and returns the trace headers for it. `sent` are the caller's headers.
+    /// Begins the span of a call, and returns the trace headers for it. `sent` are the caller's
+    /// headers.
     pub(in crate::request) fn begin_call(
         &mut self,
         purpose: CallPurpose,
@@ -188,7 +194,8 @@ impl RequestReport {
         }
     }
 
-    /// Notes the upstream path for the trace and, if the trace is propagated, sets `traceparent` to the span of the first attempt.
+    /// Notes the upstream path for the trace and, if the trace is propagated, sets `traceparent` to
+    /// the span of the first attempt.
     pub(crate) fn trace_upstream_request(&mut self, headers: &mut HeaderMap, path: &PathAndQuery) {
         if let Some(tracing) = &mut self.tracing {
             tracing.endpoint_path = Some(path.clone());
@@ -219,7 +226,8 @@ impl RequestReport {
             .then_some(&self.trace)
     }
 
-    /// Passes the trace spans of a finished request to the exporter, if the request is sampled, has failed or was slow.
+    /// Passes the trace spans of a finished request to the exporter, if the request is sampled, has
+    /// failed or was slow.
     #[inline(never)]
     pub(super) fn export_spans(
         &self,

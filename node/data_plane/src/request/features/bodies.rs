@@ -1,7 +1,9 @@
-//! Buffers the bodies of routes that validate or edit them, and passes them to `crate::bodies`. Other routes stream their bodies.
+//! Buffers the bodies of routes that validate or edit them, and passes them to `crate::bodies`.
+//! Other routes stream their bodies.
 //!
-//! A request is processed before the cache and gRPC transcoding, and a response after both. `incoming` holds the logic that is shared with
-//! `explain` and with the impact analysis of a configuration change.
+//! A request is processed before the cache and gRPC transcoding, and a response after both.
+//! `incoming` holds the logic that is shared with `explain` and with the impact analysis of a
+//! configuration change.
 
 mod incoming;
 mod own_response;
@@ -70,7 +72,8 @@ impl Default for BodyResources {
     }
 }
 
-/// Whether [`check_request`] has to run: the route checks or edits bodies, or the request has `If-Match` and any route reads bodies.
+/// Whether [`check_request`] has to run: the route checks or edits bodies, or the request has
+/// `If-Match` and any route reads bodies.
 #[inline(always)]
 pub(in crate::request) fn takes(
     live: &LiveRoute,
@@ -87,7 +90,8 @@ pub(in crate::request) fn takes(
     context.snapshot.uses_bodies && (live.bodies.is_some() || has_tags())
 }
 
-/// Validates a request that is to be forwarded or queued, and applies the route's edits to its body.
+/// Validates a request that is to be forwarded or queued, and applies the route's edits to its
+/// body.
 pub(in crate::request) async fn check_request(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
@@ -194,8 +198,8 @@ async fn check_and_change(
     Ok(shadow)
 }
 
-/// Validates the body that the caller sent, after an external processor has replaced it. Returns the violation that a check in shadow mode
-/// has found, if any.
+/// Validates the body that the caller sent, after an external processor has replaced it. Returns
+/// the violation that a check in shadow mode has found, if any.
 async fn check_sent_body(
     incoming: &IncomingRequest<'_>,
     sent: &Bytes,
@@ -364,7 +368,8 @@ enum ReadError<E> {
     Broken(E),
 }
 
-/// Reads a whole body of at most `max` bytes. Reserves memory as data arrives, so that a declared length alone holds none.
+/// Reads a whole body of at most `max` bytes. Reserves memory as data arrives, so that a declared
+/// length alone holds none.
 async fn read<B: Body<Data = Bytes> + Unpin>(
     mut body: B,
     max: usize,
@@ -417,7 +422,8 @@ async fn run(work: BodyWork, context: &RequestContext) -> Result<WorkedBody, Bod
     run_apart(move || work.run(), context).await
 }
 
-/// Runs slow work on a body in another thread, so that it does not block a worker. At most `THREADS_MAX` run at once.
+/// Runs slow work on a body in another thread, so that it does not block a worker. At most
+/// `THREADS_MAX` run at once.
 pub(in crate::request) async fn run_apart<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
     context: &RequestContext,

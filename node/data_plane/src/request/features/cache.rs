@@ -1,9 +1,9 @@
-//! Answers a request from the response cache. On a miss, concurrent requests share one fetch from the endpoint. The caching rules are in
-//! `crate::cache`.
+//! Answers a request from the response cache. On a miss, concurrent requests share one fetch from
+//! the endpoint. The caching rules are in `crate::cache`.
 //!
-//! `key` decides which requests share a response, `miss` decides what a request waits for if no fresh response is cached, and `fetch` sends
-//! the request to the endpoint. `respond` builds the caller's response from a cached one, and `invalidate` purges after a modifying
-//! request.
+//! `key` decides which requests share a response, `miss` decides what a request waits for if no
+//! fresh response is cached, and `fetch` sends the request to the endpoint. `respond` builds the
+//! caller's response from a cached one, and `invalidate` purges after a modifying request.
 
 mod explain;
 mod fetch;
@@ -50,7 +50,8 @@ use key::KeyedRequest;
 use lookup::Lookup;
 use miss::Miss;
 
-/// Whether the route may answer the request from the cache. The service's capacity is then checked only before a fetch.
+/// Whether the route may answer the request from the cache. The service's capacity is then checked
+/// only before a fetch.
 #[inline(always)]
 pub(in crate::request) fn takes(live: &LiveRoute, method: &Method) -> bool {
     live.cache.is_some()
@@ -61,8 +62,8 @@ pub(in crate::request) fn takes(live: &LiveRoute, method: &Method) -> bool {
         )
 }
 
-/// Answers a request from the cache, fetching on a miss, by replacing `action` with the response. A request that bypasses the cache is left
-/// to be forwarded.
+/// Answers a request from the cache, fetching on a miss, by replacing `action` with the response. A
+/// request that bypasses the cache is left to be forwarded.
 pub(in crate::request) async fn answer(
     action: &mut PreparedAction<'_>,
     admitted: &AdmittedRequest<'_>,
@@ -168,7 +169,8 @@ fn bypass(
     overload::check_before_fetch(forward, admitted, context).map(|()| None)
 }
 
-/// Whether this node or another cluster member has a response cache that a write request may have to invalidate.
+/// Whether this node or another cluster member has a response cache that a write request may have
+/// to invalidate.
 #[inline(always)]
 pub(in crate::request) fn is_anywhere(
     snapshot: &Snapshot,
@@ -177,7 +179,8 @@ pub(in crate::request) fn is_anywhere(
     snapshot.uses_cache || environment.cache.is_elsewhere_too(snapshot.cached_routes)
 }
 
-/// Notes which cached responses a modifying request has to purge, in case it ends without a response.
+/// Notes which cached responses a modifying request has to purge, in case it ends without a
+/// response.
 #[inline(always)]
 pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, context: &mut RequestContext) {
     let environment = &context.connection.environment;
@@ -188,7 +191,8 @@ pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, context: &mut Re
     }
 }
 
-/// Adds the cache result to the response's headers, or purges the cached responses that a modifying request has changed.
+/// Adds the cache result to the response's headers, or purges the cached responses that a modifying
+/// request has changed.
 #[inline(always)]
 pub(in crate::request) fn finish(
     response: &mut Response<ResponseBody>,
@@ -228,7 +232,8 @@ fn finish_write(
     }
 }
 
-/// Purges the cache for a write that ended without a response for its caller, if the write may have taken effect.
+/// Purges the cache for a write that ended without a response for its caller, if the write may have
+/// taken effect.
 #[cold]
 pub(in crate::request) fn abandon(
     write: &Write,

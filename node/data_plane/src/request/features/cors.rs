@@ -1,7 +1,8 @@
 //! Cross-origin requests of browsers (CORS, WHATWG Fetch section 3.2).
 //!
-//! A browser sends a preflight first, without credentials. shoal answers it without counting it against a limit. A page that may not call
-//! receives no CORS headers, which makes its browser refuse.
+//! A browser sends a preflight first, without credentials. shoal answers it without counting it
+//! against a limit. A page that may not call receives no CORS headers, which makes its browser
+//! refuse.
 
 use super::grpc_web::{EXPOSED, WebForm};
 use crate::{
@@ -29,8 +30,9 @@ pub(crate) fn preflight_method(parts: &Parts) -> Option<Method> {
     .ok()
 }
 
-/// Whether a preflight is forwarded to the endpoint of `route`, which it asks about. The route must not enforce credentials, which a
-/// preflight never has, and no other route may name `OPTIONS` for this path.
+/// Whether a preflight is forwarded to the endpoint of `route`, which it asks about. The route must
+/// not enforce credentials, which a preflight never has, and no other route may name `OPTIONS` for
+/// this path.
 pub(crate) fn forwards_preflight(
     route: &Route,
     table: &RoutingTable,
@@ -72,7 +74,8 @@ pub(crate) fn preflight_response(
     if let Ok(methods) = HeaderValue::try_from(methods) {
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
     }
-    // Browsers allow GET, HEAD and POST whatever the list says, but not the headers that they have asked for.
+    // Browsers allow GET, HEAD and POST whatever the list says, but not the headers that they have
+    // asked for.
     if !cors.allows_method(method) {
         return response;
     }
@@ -129,7 +132,8 @@ pub(crate) fn add_headers(
     allow_credentials(cors, headers);
 }
 
-/// Returns the value of `Access-Control-Allow-Origin`, or `None` if the CORS policy does not allow this origin.
+/// Returns the value of `Access-Control-Allow-Origin`, or `None` if the CORS policy does not allow
+/// this origin.
 fn allowed(cors: &CorsPolicy, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
     if cors.origins.contains(&CorsOrigin::Any) {
         return Some(HeaderValue::from_static("*"));

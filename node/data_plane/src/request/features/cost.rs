@@ -1,7 +1,8 @@
-//! Charges limits with the cost that a response reports, such as its LLM token count. `crate::bodies::cost` reads the number and
-//! computes the charge.
+//! Charges limits with the cost that a response reports, such as its LLM token count.
+//! `crate::bodies::cost` reads the number and computes the charge.
 //!
-//! The charge is made when the request ends, in whatever way, and before the caller gets the last piece of the response.
+//! The charge is made when the request ends, in whatever way, and before the caller gets the last
+//! piece of the response.
 
 use crate::{
     bodies::{
@@ -31,17 +32,20 @@ use std::{
 /// The cost of a request whose response has not ended.
 pub(crate) struct PendingCost {
     live: Arc<LiveCost>,
-    /// The rate limit buckets that were charged the minimum cost at admission. They are charged the rest when the request ends.
+    /// The rate limit buckets that were charged the minimum cost at admission. They are charged the
+    /// rest when the request ends.
     buckets: Vec<(Arc<LimitPolicy>, KeyHash)>,
     meter: SharedMeter,
     read_path: Option<u64>,
 }
 
-/// The meter of a response's cost. The response body writes it, and the request, which outlives the body, reads it.
+/// The meter of a response's cost. The response body writes it, and the request, which outlives the
+/// body, reads it.
 #[derive(Clone)]
 struct SharedMeter(Arc<Mutex<CostMeter>>);
 
-/// Notes the rate limit keys to which the cost that the response reports will be charged, while the request still has its headers.
+/// Notes the rate limit keys to which the cost that the response reports will be charged, while the
+/// request still has its headers.
 #[inline(always)]
 pub(in crate::request) fn begin(
     admitted: &AdmittedRequest<'_>,
@@ -53,7 +57,8 @@ pub(in crate::request) fn begin(
     }
 }
 
-/// Begins to read the request's rate limit cost from the response, if an endpoint has made the response for this request.
+/// Begins to read the request's rate limit cost from the response, if an endpoint has made the
+/// response for this request.
 #[inline(always)]
 pub(in crate::request) fn watch(
     response: &mut Response<ResponseBody>,
@@ -75,8 +80,8 @@ pub(in crate::request) fn watch(
     }
 }
 
-/// Begins to read the request's rate limit cost from a gRPC response that was translated to JSON, if the cost is in a JSON field. A cost in
-/// the trailers has to be read before the translation.
+/// Begins to read the request's rate limit cost from a gRPC response that was translated to JSON,
+/// if the cost is in a JSON field. A cost in the trailers has to be read before the translation.
 pub(in crate::request) fn watch_translated(
     mut response: Response<ResponseBody>,
     context: &RequestContext,
@@ -137,7 +142,8 @@ impl PendingCost {
         }
     }
 
-    /// Charges the request's cost to its limits. `has_caller_left` says whether the caller left before the head of a response.
+    /// Charges the request's cost to its limits. `has_caller_left` says whether the caller left
+    /// before the head of a response.
     #[inline(never)]
     pub(in crate::request) fn settle(
         &mut self,
@@ -174,7 +180,8 @@ impl PendingCost {
             return charge;
         }
         let mut buckets = std::mem::take(&mut self.buckets);
-        // Also those of a store, so that this node can go on from there if the store stops answering.
+        // Also those of a store, so that this node can go on from there if the store stops
+        // answering.
         for (policy, key) in buckets.iter() {
             environment.limiter.charge(
                 &LimitCheck {

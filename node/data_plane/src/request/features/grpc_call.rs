@@ -1,5 +1,5 @@
-//! Translates a request into a gRPC call if its service is configured for that. `transcoding` decides what is sent to the endpoint, and
-//! `response` decides what the caller gets back.
+//! Translates a request into a gRPC call if its service is configured for that. `transcoding`
+//! decides what is sent to the endpoint, and `response` decides what the caller gets back.
 
 mod response;
 mod translated_body;
@@ -57,12 +57,14 @@ pub(in crate::request) enum PendingCall {
 /// A gRPC call that was translated from a JSON request.
 pub(in crate::request) struct JsonCall {
     call: GrpcCall,
-    /// The form in which the caller gets a stream of messages. `None` if the method sends one message.
+    /// The form in which the caller gets a stream of messages. `None` if the method sends one
+    /// message.
     stream: Option<StreamForm>,
     is_head: bool,
 }
 
-/// A request that is being translated into a gRPC call, with its route and the methods of its service.
+/// A request that is being translated into a gRPC call, with its route and the methods of its
+/// service.
 struct CallRequest<'a> {
     methods: &'a GrpcMethods,
     service: &'a LiveService,
@@ -71,7 +73,8 @@ struct CallRequest<'a> {
     context: CallContext<'a>,
 }
 
-/// The parts of a request's context that are needed to translate it into a gRPC call, and the response back.
+/// The parts of a request's context that are needed to translate it into a gRPC call, and the
+/// response back.
 #[derive(Clone, Copy)]
 pub(in crate::request) struct CallContext<'a> {
     /// The configured APIs. Only the translation of the request needs them.
@@ -96,7 +99,8 @@ pub(in crate::request) fn is_wanted(action: &PreparedAction<'_>) -> bool {
     matches!(action, PreparedAction::Forward(forward) if forward.to.service().methods.is_some())
 }
 
-/// Translates the request into a gRPC call. Waits until the whole body has come, unless its messages can be translated as they arrive.
+/// Translates the request into a gRPC call. Waits until the whole body has come, unless its
+/// messages can be translated as they arrive.
 pub(in crate::request) async fn begin(
     action: &mut PreparedAction<'_>,
     parts: &mut Parts,
@@ -125,8 +129,9 @@ pub(in crate::request) async fn begin(
     Ok(())
 }
 
-/// Translates a request into a gRPC call. `None` if it is one already, or its service has no `grpc`. The form of a call by Connect is noted
-/// in `notes` for [`connect_form`], because its headers do not show it afterwards.
+/// Translates a request into a gRPC call. `None` if it is one already, or its service has no
+/// `grpc`. The form of a call by Connect is noted in `notes` for [`connect_form`], because its
+/// headers do not show it afterwards.
 pub(in crate::request) async fn begin_request(
     to: &Outgoing<'_>,
     request: &mut UpstreamRequest,
@@ -229,7 +234,8 @@ impl CallRequest<'_> {
         }))
     }
 
-    /// Translates a Connect request into a gRPC call. `method` is `None` where the service has no definitions.
+    /// Translates a Connect request into a gRPC call. `method` is `None` where the service has no
+    /// definitions.
     async fn begin_connect(
         mut self,
         form: ConnectForm,
@@ -307,7 +313,8 @@ impl CallRequest<'_> {
             .collect()
     }
 
-    /// Limits each message of an untranslated client stream to `message_max`, in place of the default `max_body`.
+    /// Limits each message of an untranslated client stream to `message_max`, in place of the
+    /// default `max_body`.
     fn bound_each_message(&mut self, message_max: usize) {
         if !self.live.route.is_max_body_written {
             self.translate(RequestStream::unchanged(message_max), true);
@@ -350,8 +357,9 @@ impl CallRequest<'_> {
         self.request.body = AttemptBody::Replayable(ReplayBuffer::whole(messages));
     }
 
-    /// Writes the head of the gRPC call: replaces what describes the caller's body and the response that it expects. All other headers are
-    /// the metadata of the call. `timeout` is how long the caller has said that it waits.
+    /// Writes the head of the gRPC call: replaces what describes the caller's body and the response
+    /// that it expects. All other headers are the metadata of the call. `timeout` is how long the
+    /// caller has said that it waits.
     fn write_head(self, path: PathAndQuery, timeout: Option<Duration>) {
         let request = self.request;
         // A call has no method of HTTP by which it could be told whether it may be repeated.
@@ -388,8 +396,8 @@ impl CallRequest<'_> {
     }
 }
 
-/// Whether a request is exempt from the route's `max_body`. It is if the route uses the default limit and the request calls a
-/// client-streaming gRPC method.
+/// Whether a request is exempt from the route's `max_body`. It is if the route uses the default
+/// limit and the request calls a client-streaming gRPC method.
 pub(in crate::request) fn is_exempt_from_max_body(
     route: &Route,
     service: &LiveService,
@@ -415,7 +423,8 @@ pub(in crate::request) fn is_exempt_from_max_body(
         .is_some_and(|call| call.takes_stream())
 }
 
-/// Returns the kind of Connect protocol call, which decides the format of an error response. `None` if the caller does not use Connect.
+/// Returns the kind of Connect protocol call, which decides the format of an error response. `None`
+/// if the caller does not use Connect.
 pub(in crate::request) fn connect_form(
     parts: &Parts,
     live: Option<&LiveRoute>,
@@ -450,8 +459,8 @@ pub(in crate::request) fn connect_form(
         .or_else(|| shown().filter(|form| form.is_declared || looks_like_call()))
 }
 
-/// Whether a header describes the length or compression of gRPC messages, and so no longer applies once they are translated, in either
-/// direction.
+/// Whether a header describes the length or compression of gRPC messages, and so no longer applies
+/// once they are translated, in either direction.
 fn is_about_encoding(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
@@ -480,7 +489,8 @@ impl From<BadAnswer> for Rejection {
     }
 }
 
-/// Turns the error of a response into a rejection, if none of the response has been sent to the caller.
+/// Turns the error of a response into a rejection, if none of the response has been sent to the
+/// caller.
 impl From<ResponseError> for Rejection {
     fn from(error: ResponseError) -> Self {
         match error {

@@ -1,5 +1,6 @@
-//! Implements gRPC-Web, the variant of gRPC for browsers, which can read neither trailers nor HTTP/2 frames. Messages are unchanged, and
-//! the trailers follow them as the last frame of the body. In the text variant, the body is base64-encoded.
+//! Implements gRPC-Web, the variant of gRPC for browsers, which can read neither trailers nor
+//! HTTP/2 frames. Messages are unchanged, and the trailers follow them as the last frame of the
+//! body. In the text variant, the body is base64-encoded.
 
 use crate::{protocol::grpc_prefix::GrpcPrefix, request::rejection::Rejection};
 use base64::{
@@ -27,7 +28,8 @@ pub(crate) enum WebForm {
 }
 
 impl WebForm {
-    /// Reads the gRPC-Web encoding from `Content-Type`. `None` if the request is not a gRPC-Web call.
+    /// Reads the gRPC-Web encoding from `Content-Type`. `None` if the request is not a gRPC-Web
+    /// call.
     pub(in crate::request) fn of(headers: &HeaderMap) -> Option<Self> {
         let kind = headers
             .get(header::CONTENT_TYPE)?

@@ -1,8 +1,10 @@
-//! Browser login with OpenID Connect. Login cookies are removed from a request before routing, so that no other step can read or forward
-//! them. A browser navigation that a route refuses because it has no session is redirected to the issuer (the identity provider).
+//! Browser login with OpenID Connect. Login cookies are removed from a request before routing, so
+//! that no other step can read or forward them. A browser navigation that a route refuses because
+//! it has no session is redirected to the issuer (the identity provider).
 //!
-//! `session` authenticates a caller by its cookie, `pages` serves the login paths such as the callback, `refusal_page` explains a refusal
-//! to the user, and `cookies` reads and writes the login cookies.
+//! `session` authenticates a caller by its cookie, `pages` serves the login paths such as the
+//! callback, `refusal_page` explains a refusal to the user, and `cookies` reads and writes the
+//! login cookies.
 
 mod cookies;
 mod logout;
@@ -30,7 +32,8 @@ use config::{RoutingRequest, unix_seconds};
 use http::{Method, header, request::Parts};
 use std::sync::Arc;
 
-/// The built-in OpenID Connect paths, such as the callback, below the `path` of a browser login provider.
+/// The built-in OpenID Connect paths, such as the callback, below the `path` of a browser login
+/// provider.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LoginPath {
     Start,
@@ -42,27 +45,34 @@ enum LoginPath {
     Backchannel,
 }
 
-/// A request that the browser login answers by itself: one for a login page, or one that a route has refused for want of a session.
+/// A request that the browser login answers by itself: one for a login page, or one that a route
+/// has refused for want of a session.
 pub struct LoginVisit {
     page: LoginPath,
-    /// The browser login providers that serve the request's login path: at least one, because several may share a path.
+    /// The browser login providers that serve the request's login path: at least one, because
+    /// several may share a path.
     logins: Vec<Arc<UsedLogin>>,
     site: Site,
     cookies: Box<LoginCookies>,
-    /// The path and query of the request if a route has refused it for want of a login session, otherwise only its query.
+    /// The path and query of the request if a route has refused it for want of a login session,
+    /// otherwise only its query.
     target: String,
-    /// The route's rejection of the request, which a script would have got instead of a login. `None` for a request to a login page.
+    /// The route's rejection of the request, which a script would have got instead of a login.
+    /// `None` for a request to a login page.
     pub refusal: Option<Rejection>,
     /// The configuration document of the route that has refused the request.
     document: Option<String>,
-    /// Whether a request for the OpenID Connect callback path of the first provider in `logins` would reach that provider.
+    /// Whether a request for the OpenID Connect callback path of the first provider in `logins`
+    /// would reach that provider.
     has_callback: bool,
     is_navigation: bool,
-    /// Whether the user or a page of this host has caused the request, rather than another site (CSRF).
+    /// Whether the user or a page of this host has caused the request, rather than another site
+    /// (CSRF).
     is_intended: bool,
 }
 
-/// The scheme and host of a request as the browser has named them, whatever the route rewrites them to.
+/// The scheme and host of a request as the browser has named them, whatever the route rewrites them
+/// to.
 struct Site {
     is_https: bool,
     /// The host with its port. The scheme's default port is left out.
@@ -96,7 +106,8 @@ impl Site {
             .map_or(&self.authority, |(host, _)| host)
     }
 
-    /// Returns the absolute URL for `path`. The path begins with a slash, so the URL is always on this host.
+    /// Returns the absolute URL for `path`. The path begins with a slash, so the URL is always on
+    /// this host.
     fn address(&self, path: &str) -> String {
         format!(
             "{}://{}{path}",
@@ -145,8 +156,9 @@ impl LoginVisit {
     }
 }
 
-/// Removes shoal's login session cookies if the configuration has no login. Browsers still send those issued under an earlier
-/// configuration, which a rollback would make valid again. The session cookies of another gateway behind this one are passed on.
+/// Removes shoal's login session cookies if the configuration has no login. Browsers still send
+/// those issued under an earlier configuration, which a rollback would make valid again. The
+/// session cookies of another gateway behind this one are passed on.
 #[inline(never)]
 pub(in crate::request) fn remove_former_sessions(parts: &mut Parts, hooks: &impl AdmitHooks) {
     if LoginCookies::has_session(&parts.headers, |sealed| {
@@ -158,7 +170,8 @@ pub(in crate::request) fn remove_former_sessions(parts: &mut Parts, hooks: &impl
     }
 }
 
-/// Takes the login cookies out of the head, and ends the request early if it is for a page of a login.
+/// Takes the login cookies out of the head, and ends the request early if it is for a page of a
+/// login.
 #[cold]
 pub(in crate::request) fn begin<'a>(
     logins: &LiveLogins,
@@ -197,7 +210,8 @@ pub(in crate::request) fn begin<'a>(
         checked,
         parts,
     );
-    // A session passes a ban on its address here, as it does on routes. The last page of a logout has none any more.
+    // A session passes a ban on its address here, as it does on routes. The last page of a logout
+    // has none any more.
     let now = unix_seconds(hooks.wall_time());
     if page != LoginPath::Done
         && visit
@@ -210,7 +224,8 @@ pub(in crate::request) fn begin<'a>(
     Err(EarlyAnswer::Login(visit))
 }
 
-/// Answers a request that a route refuses: a browser's navigation without a session starts a login, and others get the rejection.
+/// Answers a request that a route refuses: a browser's navigation without a session starts a login,
+/// and others get the rejection.
 #[cold]
 pub(in crate::request) fn refuse<'a>(
     why: Rejection,
@@ -274,7 +289,8 @@ fn serves(
     )
 }
 
-/// Whether the request is a browser's navigation to a page. Browsers send `Sec-Fetch-Mode` only to hosts with TLS and to loopback.
+/// Whether the request is a browser's navigation to a page. Browsers send `Sec-Fetch-Mode` only to
+/// hosts with TLS and to loopback.
 fn is_navigation(parts: &Parts) -> bool {
     let accepts_pages = || {
         parts

@@ -1,7 +1,9 @@
-//! Handles routes with `mcp` (Model Context Protocol): keeps each session on the same endpoint. `operation.rs` selects the operation
-//! for a tool call, and `operation_list.rs` limits `tools/list` to the tools that the caller may use.
+//! Handles routes with `mcp` (Model Context Protocol): keeps each session on the same endpoint.
+//! `operation.rs` selects the operation for a tool call, and `operation_list.rs` limits
+//! `tools/list` to the tools that the caller may use.
 //!
-//! The session id is prefixed with a hash of its endpoint, like the hash in a session affinity cookie, so no node has to store sessions.
+//! The session id is prefixed with a hash of its endpoint, like the hash in a session affinity
+//! cookie, so no node has to store sessions.
 
 pub(in crate::request) mod login;
 
@@ -27,7 +29,8 @@ pub(in crate::request) struct Session {
     pub(in crate::request) endpoint: u64,
 }
 
-/// Checks that `Mcp-Method` and `Mcp-Name` agree with the body. An endpoint or a proxy behind shoal may go by the headers.
+/// Checks that `Mcp-Method` and `Mcp-Name` agree with the body. An endpoint or a proxy behind shoal
+/// may go by the headers.
 pub(in crate::request) fn check_headers(
     message: &McpMessage,
     headers: &HeaderMap,
@@ -61,8 +64,9 @@ pub(in crate::request) fn check_headers(
     }
 }
 
-/// Refuses an unknown `Origin` on an MCP route that matches any host, from a caller without a credential. A web page can point its own
-/// host name at this node (DNS rebinding). The MCP server would notice that by `Host`, but shoal may send it another one.
+/// Refuses an unknown `Origin` on an MCP route that matches any host, from a caller without a
+/// credential. A web page can point its own host name at this node (DNS rebinding). The MCP server
+/// would notice that by `Host`, but shoal may send it another one.
 pub(in crate::request) fn check_origin(
     route: &Route,
     has_credential: bool,
@@ -117,7 +121,8 @@ pub(in crate::request) fn session(
         .ok_or(Rejection::Operation(OperationRefusal::SessionGone))
 }
 
-/// Splits a caller's session id into the mark of its endpoint and the id that this endpoint has made.
+/// Splits a caller's session id into the mark of its endpoint and the id that this endpoint has
+/// made.
 fn split_id(sent: &HeaderValue) -> Option<(u64, HeaderValue)> {
     let (mark, id) = sent.to_str().ok()?.split_once('.')?;
     u64::from_str_radix(mark, 16)

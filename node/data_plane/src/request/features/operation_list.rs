@@ -1,4 +1,5 @@
-//! Shows a caller only the operations that it may use: the tools in MCP's `tools/list`, and the models at `/v1/models`.
+//! Shows a caller only the operations that it may use: the tools in MCP's `tools/list`, and the
+//! models at `/v1/models`.
 
 use super::{bodies, cache};
 use crate::{
@@ -42,7 +43,8 @@ pub(in crate::request) fn is_for_models(
             .ends_with("/models")
 }
 
-/// Returns an empty list of models if no service is asked for its list, because the caller may use only those that the route names.
+/// Returns an empty list of models if no service is asked for its list, because the caller may use
+/// only those that the route names.
 #[cold]
 pub(in crate::request) fn own_answer(
     live: &LiveRoute,
@@ -123,7 +125,8 @@ fn models(body: &[u8], shown: &ShownOperations) -> Option<String> {
     model_list::filtered(str::from_utf8(body).ok()?, own, |model| shown.has(model))
 }
 
-/// The answer to `tools/list` without the tools that the caller may not call. `None` if it cannot be read.
+/// The answer to `tools/list` without the tools that the caller may not call. `None` if it cannot
+/// be read.
 fn tools(body: &[u8], is_stream: bool, shown: &ShownOperations) -> Option<String> {
     let filtered = |json: &str| tool_list::filtered(json, |tool| shown.has(tool));
     let text = str::from_utf8(body).ok()?;

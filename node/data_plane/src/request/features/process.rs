@@ -1,8 +1,9 @@
-//! Passes a request through its route's external processors in the configured order, and the response in reverse order.
+//! Passes a request through its route's external processors in the configured order, and the
+//! response in reverse order.
 //!
-//! Processors see the parsed request head, without the credentials that are also withheld from the endpoint. Their changes are applied
-//! before the route's own edits. This file handles refusals and failures; `by_http` and `ext_proc` implement the two protocols for calling
-//! a processor.
+//! Processors see the parsed request head, without the credentials that are also withheld from the
+//! endpoint. Their changes are applied before the route's own edits. This file handles refusals and
+//! failures; `by_http` and `ext_proc` implement the two protocols for calling a processor.
 
 mod by_http;
 mod changes;
@@ -32,7 +33,8 @@ use http::{Response, header, request::Parts};
 use http_body::Body as _;
 use std::sync::Arc;
 
-/// The open gRPC streams to those external processors of a request that wait to be shown its response.
+/// The open gRPC streams to those external processors of a request that wait to be shown its
+/// response.
 #[derive(Default)]
 pub(in crate::request) struct OpenStreams(Vec<Stream>);
 
@@ -41,8 +43,8 @@ impl OpenStreams {
         self.0.is_empty()
     }
 
-    /// Whether any external processor wants the response body. Processors in shadow mode are ignored, so that they do not affect the
-    /// request to the endpoint.
+    /// Whether any external processor wants the response body. Processors in shadow mode are
+    /// ignored, so that they do not affect the request to the endpoint.
     pub(in crate::request) fn want_body(&self) -> bool {
         self.0
             .iter()
@@ -50,7 +52,8 @@ impl OpenStreams {
     }
 }
 
-/// Why an external processor stops a request: it has answered itself, it has failed, or the body could not be read for it.
+/// Why an external processor stops a request: it has answered itself, it has failed, or the body
+/// could not be read for it.
 enum Stop {
     /// The processor has answered in the endpoint's place.
     Answered(RefusedResponse),
@@ -137,8 +140,9 @@ pub(in crate::request) async fn response(
     Ok(())
 }
 
-/// Records an external processor's result in the metrics and for the log, and returns the rejection if the request must stop. If the
-/// processor has let the request pass, `ended` may hold a note for the log.
+/// Records an external processor's result in the metrics and for the log, and returns the rejection
+/// if the request must stop. If the processor has let the request pass, `ended` may hold a note for
+/// the log.
 fn conclude(
     processor: &LiveProcessor,
     ended: Result<Option<String>, Stop>,
@@ -226,12 +230,14 @@ fn shown_request(
 }
 
 impl Asked<'_, '_> {
-    /// Whether the request has a body to send to an external processor. Only a request that is forwarded has one.
+    /// Whether the request has a body to send to an external processor. Only a request that is
+    /// forwarded has one.
     fn has_body(&self) -> bool {
         matches!(self.admitted.action, ResolvedAction::Forward(_)) && !self.body.is_end_stream()
     }
 
-    /// Reads the whole request body for a processor. `None` if there is none, or the processor is not shown it.
+    /// Reads the whole request body for a processor. `None` if there is none, or the processor is
+    /// not shown it.
     async fn whole_body(
         &mut self,
         processor: &Arc<LiveProcessor>,

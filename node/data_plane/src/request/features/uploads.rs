@@ -1,6 +1,8 @@
-//! Receives a request's body in full before the request is forwarded, on routes with `buffer_uploads`.
+//! Receives a request's body in full before the request is forwarded, on routes with
+//! `buffer_uploads`.
 //!
-//! A small body stays in memory, and a larger one goes to an unnamed file. A node that cannot create such files streams larger bodies.
+//! A small body stays in memory, and a larger one goes to an unnamed file. A node that cannot
+//! create such files streams larger bodies.
 
 mod body;
 mod storage;
@@ -24,10 +26,12 @@ use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use storage::{StorageError, UploadFile};
 
-/// The largest body that stays in memory, and the size of the pieces in which a larger one is written and read.
+/// The largest body that stays in memory, and the size of the pieces in which a larger one is
+/// written and read.
 const MEMORY_MAX: usize = 64 << 10;
 
-/// Whether the body of this request, if it has one, is buffered. In a call, the caller may wait for the endpoint before it sends more.
+/// Whether the body of this request, if it has one, is buffered. In a call, the caller may wait for
+/// the endpoint before it sends more.
 pub fn is_buffered(route: &Route, target: &ForwardTarget<'_>, headers: &HeaderMap) -> bool {
     let kind = headers
         .get(header::CONTENT_TYPE)

@@ -1,9 +1,11 @@
 //! Decides whether a response is compressed, and changes its head accordingly.
 //!
-//! This applies only to routes with `compress`. A strong `ETag` identifies the bytes of one content coding, so the tag of a compressed
-//! response gets a suffix (`"v1~gzip"`). The endpoint does not know the suffix, so it is removed from the conditional headers of later
-//! requests, and added again to a 304. Weak tags may cover several codings (RFC 9110 section 8.8.1) and stay unchanged. `If-Range` keeps
-//! its suffix and so never matches, which prevents a caller from joining uncompressed bytes to part of a compressed response.
+//! This applies only to routes with `compress`. A strong `ETag` identifies the bytes of one content
+//! coding, so the tag of a compressed response gets a suffix (`"v1~gzip"`). The endpoint does not
+//! know the suffix, so it is removed from the conditional headers of later requests, and added
+//! again to a 304. Weak tags may cover several codings (RFC 9110 section 8.8.1) and stay unchanged.
+//! `If-Range` keeps its suffix and so never matches, which prevents a caller from joining
+//! uncompressed bytes to part of a compressed response.
 
 mod accepted_codings;
 mod compressor;
@@ -29,10 +31,12 @@ use http_body::Body as _;
 use std::str;
 use strum::VariantArray;
 
-/// The smallest response that is compressed, in bytes. Smaller ones gain less than compression costs, and many fit into one packet.
+/// The smallest response that is compressed, in bytes. Smaller ones gain less than compression
+/// costs, and many fit into one packet.
 const SIZE_MIN: u64 = 1024;
 
-/// Media types that are compressible, besides `text/*` and those that end in `+json`, `+xml` and the like.
+/// Media types that are compressible, besides `text/*` and those that end in `+json`, `+xml` and
+/// the like.
 const COMPRESSIBLE: &[&str] = &[
     "application/ecmascript",
     "application/graphql",
@@ -63,7 +67,8 @@ const COMPRESSIBLE_SUFFIXES: &[&str] = &["+json", "+json-seq", "+text", "+xml", 
 #[derive(Debug)]
 pub(crate) struct ResponseCompression {
     accepted: AcceptedCodings,
-    /// `If-None-Match` as the caller sent it, if it has ETags with one of shoal's compression suffixes, such as `~gzip`.
+    /// `If-None-Match` as the caller sent it, if it has ETags with one of shoal's compression
+    /// suffixes, such as `~gzip`.
     held_tags: Vec<HeaderValue>,
     is_head: bool,
 }
@@ -74,7 +79,8 @@ pub(in crate::request) fn accepted_codings(headers: &HeaderMap) -> Vec<ContentCo
 }
 
 impl ResponseCompression {
-    /// Reads a request's preferences for compression. Returns `None` if the route does not compress.
+    /// Reads a request's preferences for compression. Returns `None` if the route does not
+    /// compress.
     #[inline]
     pub(crate) fn of_route(live: &LiveRoute, parts: &mut Parts) -> Option<Box<Self>> {
         live.route
@@ -82,11 +88,12 @@ impl ResponseCompression {
             .then(|| Box::new(Self::of_request(&parts.method, &mut parts.headers)))
     }
 
-    /// Reads `Accept-Encoding`, and removes shoal's compression suffixes from the ETags in `If-None-Match` and `If-Match`, because the
-    /// endpoint does not know them.
+    /// Reads `Accept-Encoding`, and removes shoal's compression suffixes from the ETags in
+    /// `If-None-Match` and `If-Match`, because the endpoint does not know them.
     fn of_request(method: &Method, headers: &mut HeaderMap) -> Self {
         let accepted = AcceptedCodings::of(headers);
-        // A 304 has the caller use what it holds, so that must be in a coding which this request accepts.
+        // A 304 has the caller use what it holds, so that must be in a coding which this request
+        // accepts.
         let held_tags = remove_suffixes(headers, header::IF_NONE_MATCH, |coding| {
             accepted.accepts(coding)
         });
@@ -154,8 +161,9 @@ impl ResponseCompression {
         response
     }
 
-    /// Returns the content coding that the response should get, if any. `length` is that of the original body, if it is known in advance.
-    /// Adds `Vary: Accept-Encoding` to a compressible response even if it stays uncompressed.
+    /// Returns the content coding that the response should get, if any. `length` is that of the
+    /// original body, if it is known in advance. Adds `Vary: Accept-Encoding` to a compressible
+    /// response even if it stays uncompressed.
     fn choose_coding(
         &self,
         status: StatusCode,
@@ -174,7 +182,8 @@ impl ResponseCompression {
         if !has_compressible_type(headers) || forbids_changes(headers) {
             return None;
         }
-        // Also without compression, or a cache would give this response to callers that should get a compressed one.
+        // Also without compression, or a cache would give this response to callers that should get
+        // a compressed one.
         add_vary(headers);
         let is_original = !headers.contains_key(header::CONTENT_ENCODING);
         let is_whole = status.as_u16() != 206 && !headers.contains_key(header::CONTENT_RANGE);
@@ -191,7 +200,8 @@ impl ResponseCompression {
         }
     }
 
-    /// Adds the coding's suffix to the `ETag` of a 304, so that it names the compressed response that the caller holds.
+    /// Adds the coding's suffix to the `ETag` of a 304, so that it names the compressed response
+    /// that the caller holds.
     fn restore_suffix(&self, headers: &mut HeaderMap) {
         if self.held_tags.is_empty() {
             return;
@@ -235,14 +245,15 @@ fn describe_coding(coding: ContentCoding, headers: &mut HeaderMap) {
     }
 }
 
-/// Returns the `ETag` of a response compressed in this coding, such as `"v1~gzip"`. `None` for weak and malformed ETags.
+/// Returns the `ETag` of a response compressed in this coding, such as `"v1~gzip"`. `None` for weak
+/// and malformed ETags.
 fn with_suffix(tag: &HeaderValue, coding: ContentCoding) -> Option<HeaderValue> {
     let opaque = tag.to_str().ok()?.strip_prefix('"')?.strip_suffix('"')?;
     HeaderValue::try_from(format!("\"{opaque}~{}\"", coding.name())).ok()
 }
 
-/// Removes the chosen compression suffixes, such as `~gzip`, from the ETags in a header. Returns the original values of the lines that had
-/// one.
+/// Removes the chosen compression suffixes, such as `~gzip`, from the ETags in a header. Returns
+/// the original values of the lines that had one.
 fn remove_suffixes(
     headers: &mut HeaderMap,
     name: HeaderName,
@@ -273,7 +284,8 @@ fn remove_suffixes(
 
 /// Whether the media type is one that compresses well and that may be compressed.
 ///
-/// Event streams may not: each open one would hold the memory of a compressor. Neither may gRPC, which compresses its messages itself.
+/// Event streams may not: each open one would hold the memory of a compressor. Neither may gRPC,
+/// which compresses its messages itself.
 fn has_compressible_type(headers: &HeaderMap) -> bool {
     let Some(written) = headers
         .get(header::CONTENT_TYPE)

@@ -1,5 +1,6 @@
-//! Applies custom error pages. The bodies configured in `errors` replace the bodies of error responses from shoal and from endpoints, and
-//! header edits are applied to shoal's own errors. The status code does not change.
+//! Applies custom error pages. The bodies configured in `errors` replace the bodies of error
+//! responses from shoal and from endpoints, and header edits are applied to shoal's own errors. The
+//! status code does not change.
 
 use crate::{
     cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives},
@@ -9,8 +10,8 @@ use bytes::Bytes;
 use config::{ErrorPage, ErrorPages, HeaderEditValue, RequestVariable, ValueTemplatePart, percent};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 
-/// Builds the response for a rejected request that is not gRPC, with the configured error page if there is one. A request without a route
-/// gets the pages of `[defaults]`.
+/// Builds the response for a rejected request that is not gRPC, with the configured error page if
+/// there is one. A request without a route gets the pages of `[defaults]`.
 pub(in crate::request) fn rejection_response(
     rejection: Rejection,
     context: &RequestContext,
@@ -34,8 +35,8 @@ pub(in crate::request) fn rejection_response(
     response
 }
 
-/// Applies the route's `response` header edits to an answer of shoal's own, if they have `always`. The request is gone by now, so most
-/// placeholders have no value.
+/// Applies the route's `response` header edits to an answer of shoal's own, if they have `always`.
+/// The request is gone by now, so most placeholders have no value.
 pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &RequestContext) {
     let route = context.report.route.as_ref().map(|live| &live.route);
     let edits = match route {
@@ -71,7 +72,8 @@ pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &Reques
         )
         .ok(),
     });
-    // A lifetime that is meant for the route's responses would have browsers and CDNs keep an outage.
+    // A lifetime that is meant for the route's responses would have browsers and CDNs keep an
+    // outage.
     if is_unstorable {
         for name in [CDN_CACHE_CONTROL, SURROGATE_CONTROL] {
             headers.remove(name);
@@ -82,7 +84,8 @@ pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &Reques
     }
 }
 
-/// Replaces the body of an error from an endpoint or an external authorization service by the configured page, if there is one.
+/// Replaces the body of an error from an endpoint or an external authorization service by the
+/// configured page, if there is one.
 pub(in crate::request) fn replace_foreign(
     response: &mut Response<ResponseBody>,
     pages: &ErrorPages,
@@ -107,8 +110,8 @@ fn replace(
     title: &str,
     context: &RequestContext,
 ) {
-    // The id may come from a proxy, and so from its caller. Escaped like this, it is text in HTML and in JSON. It is put in last, so that
-    // nothing in it is replaced.
+    // The id may come from a proxy, and so from its caller. Escaped like this, it is text in HTML
+    // and in JSON. It is put in last, so that nothing in it is replaced.
     let request_id = percent::encode(context.request_id().as_str());
     let body = page
         .body

@@ -1,5 +1,5 @@
-//! Fetches the page for an error response from a service, like `custom-http-errors` in ingress-nginx. If that fails, the original error
-//! response is sent.
+//! Fetches the page for an error response from a service, like `custom-http-errors` in
+//! ingress-nginx. If that fails, the original error response is sent.
 
 use super::error_pages;
 use crate::{
@@ -25,7 +25,8 @@ use tokio::time::timeout;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The caller's headers for the error page service. They are saved because the request goes to the endpoint before the error is known.
+/// The caller's headers for the error page service. They are saved because the request goes to the
+/// endpoint before the error is known.
 #[derive(Clone)]
 struct Asked(HeaderMap);
 

@@ -1,7 +1,8 @@
-//! Rewrites the endpoint's internal paths and address in response headers to the public ones that the caller uses.
+//! Rewrites the endpoint's internal paths and address in response headers to the public ones that
+//! the caller uses.
 //!
-//! This reverses the route's path rewrite and the service's base path. Links to other hosts, relative links, and paths outside the prefix
-//! to which the route forwards are left unchanged.
+//! This reverses the route's path rewrite and the service's base path. Links to other hosts,
+//! relative links, and paths outside the prefix to which the route forwards are left unchanged.
 
 use super::set_cookie;
 use crate::{
@@ -16,7 +17,8 @@ use config::{HostHeaderPolicy, LinkRewrite, PathRewrite, PathTemplatePart};
 use http::{HeaderMap, HeaderName, HeaderValue, header, uri::Authority};
 
 pub struct LinkMap<'a> {
-    /// `inner` is the path prefix at the endpoint, and `outer` the one that callers use. Neither ends with a slash.
+    /// `inner` is the path prefix at the endpoint, and `outer` the one that callers use. Neither
+    /// ends with a slash.
     pub inner: String,
     pub outer: String,
     rule: LinkRewrite,
@@ -25,8 +27,8 @@ pub struct LinkMap<'a> {
 }
 
 impl<'a> LinkMap<'a> {
-    /// Builds the mapping from the endpoint's URLs in response headers to those that the caller uses. `None` if the route does not rewrite
-    /// them.
+    /// Builds the mapping from the endpoint's URLs in response headers to those that the caller
+    /// uses. `None` if the route does not rewrite them.
     pub fn of(admitted: &'a AdmittedRequest<'a>) -> Option<Self> {
         let route = &admitted.live_route.route;
         let checked = &admitted.checked;
@@ -165,8 +167,8 @@ impl<'a> LinkMap<'a> {
         ))
     }
 
-    /// Rewrites a path of the endpoint, with any query, into the path that the caller has to use. `None` if it is not below the prefix to
-    /// which the route forwards.
+    /// Rewrites a path of the endpoint, with any query, into the path that the caller has to use.
+    /// `None` if it is not below the prefix to which the route forwards.
     fn path(&self, path: &str) -> Option<String> {
         let rest = path
             .strip_prefix(&*self.inner)
@@ -178,14 +180,16 @@ impl<'a> LinkMap<'a> {
         if !path.starts_with('/') {
             return None;
         }
-        // With a slash at its end, a cookie for the whole application would not be sent to `/app` itself.
+        // With a slash at its end, a cookie for the whole application would not be sent to `/app`
+        // itself.
         let is_whole = path.strip_suffix('/') == Some(&*self.inner);
         let rewritten = self.path(if is_whole { &self.inner } else { path })?;
         // The prefix may have text of the caller.
         Some(rewritten.replace(';', "%3B"))
     }
 
-    /// Rewrites the URLs of a `Link` value such as `<URL>; rel="next", <URL>`. Text in quotes is no link.
+    /// Rewrites the URLs of a `Link` value such as `<URL>; rel="next", <URL>`. Text in quotes is no
+    /// link.
     fn link(&self, mut text: &str) -> String {
         let mut rewritten = String::with_capacity(text.len());
         while let Some(open) = text.find(['<', '"']) {
@@ -205,8 +209,8 @@ impl<'a> LinkMap<'a> {
         rewritten + text
     }
 
-    /// Whether a link's host and port name an endpoint of the service. The caller's host with an endpoint's port counts too, because
-    /// servers build links that way.
+    /// Whether a link's host and port name an endpoint of the service. The caller's host with an
+    /// endpoint's port counts too, because servers build links that way.
     fn is_endpoint(&self, authority: &Authority, port: u16) -> bool {
         let host = authority.host().trim_matches(['[', ']']);
         let is_told =
@@ -231,8 +235,8 @@ impl<'a> LinkMap<'a> {
         )
     }
 
-    /// Whether a cookie's `Domain` is a host name of the endpoint that does not cover the caller's host. Browsers would refuse such a
-    /// cookie.
+    /// Whether a cookie's `Domain` is a host name of the endpoint that does not cover the caller's
+    /// host. Browsers would refuse such a cookie.
     fn is_inner_domain(&self, domain: &str) -> bool {
         let is_callers = format!(".{}", self.checked.head.host())
             .ends_with(&format!(".{}", domain.to_ascii_lowercase()));
@@ -248,7 +252,8 @@ impl<'a> LinkMap<'a> {
     }
 }
 
-/// Edits the URL in `Location`, and that in a `Refresh` value such as `5; url=URL`, where it may be in quotes.
+/// Edits the URL in `Location`, and that in a `Refresh` value such as `5; url=URL`, where it may be
+/// in quotes.
 pub(super) fn edit_redirects(headers: &mut HeaderMap, edit: impl Fn(&str) -> Option<String>) {
     edit_each(headers, header::LOCATION, &edit);
     edit_each(headers, header::REFRESH, |text| {

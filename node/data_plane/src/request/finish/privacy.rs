@@ -1,4 +1,5 @@
-//! Keeps responses for authenticated callers out of shared caches in front of shoal, such as CDNs, which do not authenticate requests.
+//! Keeps responses for authenticated callers out of shared caches in front of shoal, such as CDNs,
+//! which do not authenticate requests.
 
 use crate::{
     cache::directives::{CDN_CACHE_CONTROL, SURROGATE_CONTROL, directives},
@@ -16,8 +17,8 @@ const FOR_CDNS: [HeaderName; 5] = [
     HeaderName::from_static("cloudflare-cdn-cache-control"),
 ];
 
-/// Marks a response for an authenticated caller as `Cache-Control: private`, unless the route or its endpoint says that it may be shared.
-/// Runs after the route's header edits.
+/// Marks a response for an authenticated caller as `Cache-Control: private`, unless the route or
+/// its endpoint says that it may be shared. Runs after the route's header edits.
 #[inline(never)]
 pub(in crate::request) fn mark(
     response: &mut Response<ResponseBody>,
@@ -71,7 +72,8 @@ pub(in crate::request) fn mark(
     }
 }
 
-/// Marks the response that an external processor has given to an authenticated caller as `Cache-Control: private`, unless it says `public`.
+/// Marks the response that an external processor has given to an authenticated caller as
+/// `Cache-Control: private`, unless it says `public`.
 pub(in crate::request) fn mark_answer_of_processor(
     headers: &mut HeaderMap,
     context: &RequestContext,

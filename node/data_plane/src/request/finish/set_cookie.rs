@@ -1,4 +1,5 @@
-//! Changes attributes of the cookies that a response sets (RFC 6265, section 4.1). Their values stay byte for byte.
+//! Changes attributes of the cookies that a response sets (RFC 6265, section 4.1). Their values
+//! stay byte for byte.
 
 use config::CookieFlags;
 use http::{HeaderMap, HeaderValue, header};
@@ -14,7 +15,8 @@ impl SetCookie<'_> {
         split(self.pair).0
     }
 
-    /// Returns the value of a cookie attribute. Of several attributes with one name, browsers follow the last.
+    /// Returns the value of a cookie attribute. Of several attributes with one name, browsers
+    /// follow the last.
     pub(in crate::request) fn get(&self, name: &str) -> Option<&[u8]> {
         self.attributes
             .iter()

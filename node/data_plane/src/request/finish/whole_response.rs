@@ -1,8 +1,9 @@
-//! Handles every response whose body is inspected or changed by external processors or by the route's edits, whether it comes from an
-//! endpoint, a static file or the cache.
+//! Handles every response whose body is inspected or changed by external processors or by the
+//! route's edits, whether it comes from an endpoint, a static file or the cache.
 //!
-//! For such responses, only this module deals with compression, ranges, validators and length. [`ask`] makes the source return the whole
-//! body, uncompressed. [`finish`] passes the body to the processors and then to the edits, and gives the result its own `ETag`.
+//! For such responses, only this module deals with compression, ranges, validators and length.
+//! [`ask`] makes the source return the whole body, uncompressed. [`finish`] passes the body to the
+//! processors and then to the edits, and gives the result its own `ETag`.
 
 use crate::{
     bodies::{
@@ -25,13 +26,13 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use http_body::Body as _;
 
-/// The state that a route with external processors keeps from a request until its response: their open streams, and the caller's
-/// conditional headers.
+/// The state that a route with external processors keeps from a request until its response: their
+/// open streams, and the caller's conditional headers.
 #[derive(Default)]
 pub(in crate::request) struct Awaited {
     pub(in crate::request) streams: OpenStreams,
-    /// The caller's conditional headers, such as `If-None-Match`. No endpoint, file or cache can evaluate them for a body that an external
-    /// processor makes.
+    /// The caller's conditional headers, such as `If-None-Match`. No endpoint, file or cache can
+    /// evaluate them for a body that an external processor makes.
     held: Conditions,
 }
 
@@ -42,7 +43,8 @@ pub(in crate::request) struct WholeBody {
     pub(in crate::request) trailers: Option<HeaderMap>,
 }
 
-/// A response extension with the checksum of a body that an external processor has changed, from which the `ETag` gets a suffix.
+/// A response extension with the checksum of a body that an external processor has changed, from
+/// which the `ETag` gets a suffix.
 #[derive(Clone)]
 struct ProcessedBody(u32);
 
@@ -51,8 +53,8 @@ pub(in crate::request) fn takes(live: &LiveRoute) -> bool {
     live.reads_responses
 }
 
-/// Prepares a request whose response body will be inspected or edited: asks for the whole body, uncompressed, and gives the caller's ETags
-/// the form that the endpoint, file or cache knows.
+/// Prepares a request whose response body will be inspected or edited: asks for the whole body,
+/// uncompressed, and gives the caller's ETags the form that the endpoint, file or cache knows.
 #[inline(never)]
 pub(in crate::request) fn ask(
     awaited: &mut Option<Box<Awaited>>,
@@ -152,8 +154,8 @@ pub(in crate::request) fn is_partial(response: &Response<ResponseBody>) -> bool 
             .is_none_or(is_of_bytes)
 }
 
-/// Whether the response body is whole, uncompressed and of a known size within `size_max`, so that [`read`] would neither change nor refuse
-/// it.
+/// Whether the response body is whole, uncompressed and of a known size within `size_max`, so that
+/// [`read`] would neither change nor refuse it.
 pub(in crate::request) fn is_at_hand(response: &Response<ResponseBody>, size_max: u64) -> bool {
     let head = ContentHead::of(response.headers());
     let is_small = response
@@ -164,8 +166,9 @@ pub(in crate::request) fn is_at_hand(response: &Response<ResponseBody>, size_max
     is_small && head.coding.is_some() && !head.is_packed() && !is_partial(response)
 }
 
-/// Reads and decompresses the response body for an external processor, and leaves it in the response. If that is not possible, the request
-/// fails, so that the caller never gets an uninspected body.
+/// Reads and decompresses the response body for an external processor, and leaves it in the
+/// response. If that is not possible, the request fails, so that the caller never gets an
+/// uninspected body.
 pub(in crate::request) async fn read(
     response: &mut Response<ResponseBody>,
     size_max: u64,
@@ -213,7 +216,8 @@ pub(in crate::request) fn describe(headers: &mut HeaderMap, body: &WholeBody) {
     }
 }
 
-/// Replaces the response body by the one that an external processor has made. The headers must already describe the new body.
+/// Replaces the response body by the one that an external processor has made. The headers must
+/// already describe the new body.
 pub(in crate::request) fn replace(
     response: &mut Response<ResponseBody>,
     body: WholeBody,

@@ -1,4 +1,5 @@
-//! Builds error responses for gRPC and Connect callers, whose libraries do not read problem documents (RFC 9457).
+//! Builds error responses for gRPC and Connect callers, whose libraries do not read problem
+//! documents (RFC 9457).
 
 use super::Rejection;
 use crate::{
@@ -10,12 +11,13 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
 use proto::rpc_status::CallRejection;
 
-/// The most bytes of an external processor's response body that become a gRPC status message. gRPC libraries refuse metadata over 8 KiB,
-/// and a byte may take three.
+/// The most bytes of an external processor's response body that become a gRPC status message. gRPC
+/// libraries refuse metadata over 8 KiB, and a byte may take three.
 const MESSAGE_MAX: usize = 2 << 10;
 
 impl Rejection {
-    /// Returns the gRPC status for this rejection, with shoal's error code and the request id among its details.
+    /// Returns the gRPC status for this rejection, with shoal's error code and the request id among
+    /// its details.
     pub(crate) fn call_status(&self, request_id: &RequestId) -> GrpcStatus {
         self.status_with(&self.detail(), request_id)
     }
@@ -49,8 +51,8 @@ impl Rejection {
         }
     }
 
-    /// Appends the configuration keys of the exceeded size limit, such as `max_body`, to a gRPC status message, because most callers show
-    /// only that message.
+    /// Appends the configuration keys of the exceeded size limit, such as `max_body`, to a gRPC
+    /// status message, because most callers show only that message.
     fn with_bound(&self, message: &str) -> String {
         match self.bound().filter(|keys| !message.contains(keys)) {
             Some(keys) => format!("{message} ({keys})"),
@@ -58,7 +60,8 @@ impl Rejection {
         }
     }
 
-    /// Returns the headers of an external processor's `ImmediateResponse` as gRPC metadata. Empty for other rejections.
+    /// Returns the headers of an external processor's `ImmediateResponse` as gRPC metadata. Empty
+    /// for other rejections.
     fn metadata(&self) -> HeaderMap {
         let Self::Processor(response) = self else {
             return HeaderMap::new();
@@ -96,15 +99,16 @@ impl Rejection {
         response
     }
 
-    /// Builds the Connect protocol error response for this rejection. A unary call gets the same HTTP status as other callers. A streaming
-    /// call gets 200, with the error in the last frame.
+    /// Builds the Connect protocol error response for this rejection. A unary call gets the same
+    /// HTTP status as other callers. A streaming call gets 200, with the error in the last frame.
     pub(crate) fn into_connect_response(
         self,
         context: &RequestContext,
         form: ConnectForm,
     ) -> Response<ResponseBody> {
         let status = self.status_with(&self.with_bound(&self.detail()), context.request_id());
-        // A caller that has sent the wrong type may not know envelopes, and would take 200 for a success.
+        // A caller that has sent the wrong type may not know envelopes, and would take 200 for a
+        // success.
         let is_stream = form.is_stream
             && !matches!(
                 self,

@@ -1,4 +1,5 @@
-//! The extra JSON fields that an error response (RFC 9457) needs so that LLM and MCP clients show its text.
+//! The extra JSON fields that an error response (RFC 9457) needs so that LLM and MCP clients show
+//! its text.
 
 use crate::{live::snapshot::LiveRoute, protocol::problem_document::ProblemValue};
 use config::{CostSource, ErrorCode};
@@ -12,8 +13,8 @@ pub(super) struct ClientForm {
     is_mcp: bool,
 }
 
-/// Returns the extra JSON fields that LLM or MCP clients need in an error response to show its text. `None` for a route that has no such
-/// clients.
+/// Returns the extra JSON fields that LLM or MCP clients need in an error response to show its
+/// text. `None` for a route that has no such clients.
 pub(super) fn of(
     live: &LiveRoute,
     title: &str,

@@ -1,4 +1,5 @@
-//! The reasons for which a credential is refused, with their messages for callers and operators and their metric labels.
+//! The reasons for which a credential is refused, with their messages for callers and operators and
+//! their metric labels.
 
 use crate::live::auth::PasswordRefusal;
 use actors::credentials::{
@@ -17,8 +18,8 @@ pub enum CredentialRefusal {
     Password(PasswordRefusal),
     Signature(SignatureRefusal),
     Certificate(CertificateRefusal),
-    /// The login session is missing or not valid. The number is the `index` of the authentication provider at which a browser could sign
-    /// in.
+    /// The login session is missing or not valid. The number is the `index` of the authentication
+    /// provider at which a browser could sign in.
     Session(u32, SessionFault),
     /// The credential is in a cookie that a page of another origin has had the browser send.
     ForeignOrigin,
@@ -39,8 +40,8 @@ impl CredentialRefusal {
         }
     }
 
-    /// Tells operators what is wrong with the credential, including the offending values. `None` for API keys and passwords, where the kind
-    /// of refusal says all.
+    /// Tells operators what is wrong with the credential, including the offending values. `None`
+    /// for API keys and passwords, where the kind of refusal says all.
     pub fn operator_text(&self) -> Option<String> {
         match self {
             Self::Token(why) => Some(why.to_string()),

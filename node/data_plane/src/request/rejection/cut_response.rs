@@ -1,10 +1,12 @@
-//! The error codes for requests whose response was not completed. They appear in logs and metrics, and are never sent to a caller.
+//! The error codes for requests whose response was not completed. They appear in logs and metrics,
+//! and are never sent to a caller.
 
 use crate::request::response_body::ResponseError;
 use config::ErrorCode;
 use http::StatusCode;
 
-/// Returns the status that is logged, and never sent, if the caller did not wait for the response. It is nginx's 499.
+/// Returns the status that is logged, and never sent, if the caller did not wait for the response.
+/// It is nginx's 499.
 pub(crate) fn caller_gone_status() -> StatusCode {
     StatusCode::from_u16(499).expect("499 is a status")
 }

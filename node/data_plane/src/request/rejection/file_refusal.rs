@@ -6,7 +6,8 @@ use http::StatusCode;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileRefusal {
-    /// The file does not exist, or is not served. Both look alike, so that callers do not learn of such a file.
+    /// The file does not exist, or is not served. Both look alike, so that callers do not learn of
+    /// such a file.
     Missing,
     Method,
     /// `If-Match` or `If-Unmodified-Since` is not met.

@@ -1,4 +1,5 @@
-//! The errors of a browser login. They are shown to users, so they are simple HTML pages. The detailed cause appears only in the log.
+//! The errors of a browser login. They are shown to users, so they are simple HTML pages. The
+//! detailed cause appears only in the log.
 
 use super::{GrpcCode, RejectionKind, shape};
 use crate::request::{RequestContext, ResponseBody};
@@ -98,7 +99,8 @@ pub(in crate::request) fn help_line(code: ErrorCode, context: &RequestContext) -
     format!("<p>If you ask for help, name the request <code>{id}</code> and the error {code}.</p>")
 }
 
-/// Builds the page for a step of a login or logout that has succeeded. `title` and `content` are HTML.
+/// Builds the page for a step of a login or logout that has succeeded. `title` and `content` are
+/// HTML.
 pub(in crate::request) fn notice_page(
     title: &str,
     content: &str,
@@ -107,15 +109,16 @@ pub(in crate::request) fn notice_page(
     plain_page(StatusCode::OK, title, content, context)
 }
 
-/// Builds the response to a logout that a script, rather than a browser's navigation, has asked for.
+/// Builds the response to a logout that a script, rather than a browser's navigation, has asked
+/// for.
 pub(in crate::request) fn signed_out() -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::whole(Bytes::new()));
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
 
-/// Builds a plain HTML page. `title` and `content` are HTML. The page repeats its referrer policy, because a route may replace the header,
-/// and its forms need `Origin`.
+/// Builds a plain HTML page. `title` and `content` are HTML. The page repeats its referrer policy,
+/// because a route may replace the header, and its forms need `Origin`.
 pub(in crate::request) fn plain_page(
     status: StatusCode,
     title: &str,

@@ -9,7 +9,8 @@ use actors::service::BreakerRefusal;
 use http::HeaderMap;
 
 impl Rejection {
-    /// Converts the error from checking a request head into a rejection. `headers` are those of the request.
+    /// Converts the error from checking a request head into a rejection. `headers` are those of the
+    /// request.
     pub(crate) fn of_head(error: RequestHeadError, headers: &HeaderMap) -> Self {
         if error == RequestHeadError::Underscore
             && let Some(name) = head_checks::first_underscored(headers)

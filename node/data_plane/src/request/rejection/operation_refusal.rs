@@ -13,9 +13,11 @@ pub enum OperationRefusal {
     Unknown,
     /// The MCP tool is not known. This is no 404, which would make a client begin a new session.
     UnknownTool,
-    /// No endpoint of the service matches the endpoint hash that shoal has put in front of the MCP session id.
+    /// No endpoint of the service matches the endpoint hash that shoal has put in front of the MCP
+    /// session id.
     SessionGone,
-    /// An MCP route that is open to all callers and hosts is called by a web page with an unknown `Origin`.
+    /// An MCP route that is open to all callers and hosts is called by a web page with an unknown
+    /// `Origin`.
     ForeignOrigin,
 }
 

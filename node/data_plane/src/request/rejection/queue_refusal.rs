@@ -1,4 +1,5 @@
-//! Rejections for requests that a queue has not confirmed as stored, and for requests to the status URL of a queued request.
+//! Rejections for requests that a queue has not confirmed as stored, and for requests to the status
+//! URL of a queued request.
 
 use super::{GrpcCode, Rejection, RejectionKind, shape};
 use crate::queues::QueueRefusal;

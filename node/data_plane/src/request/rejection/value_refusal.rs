@@ -1,4 +1,5 @@
-//! Why a value of the caller or the request cannot choose a path or an operation, or fill a response.
+//! Why a value of the caller or the request cannot choose a path or an operation, or fill a
+//! response.
 
 use super::{GrpcCode, Rejection, RejectionKind, shape};
 use config::{ErrorCode, ValueTemplatePart};

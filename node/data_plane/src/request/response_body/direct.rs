@@ -1,4 +1,5 @@
-//! Decides which bodies of HTTP/1.1 are written without hyper, and gives `listener/direct_body.rs` their files.
+//! Decides which bodies of HTTP/1.1 are written without hyper, and gives `listener/direct_body.rs`
+//! their files.
 
 use super::{ResponseBody, ResponseError, ResponseSource, StreamedBody, UpstreamBody};
 use http::{Method, Response, Version, header};
@@ -16,7 +17,8 @@ impl ResponseBody {
         matches!(self.source, ResponseSource::Streamed(_))
     }
 
-    /// Takes the body out of a response if it is an event stream, or an unchanged local file for a connection that `takes_files`.
+    /// Takes the body out of a response if it is an event stream, or an unchanged local file for a
+    /// connection that `takes_files`.
     #[inline(never)]
     pub(crate) fn take_direct(response: &mut Response<Self>, takes_files: bool) -> Option<Self> {
         let (headers, body) = (response.headers(), response.body());

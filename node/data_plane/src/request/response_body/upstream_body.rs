@@ -23,12 +23,14 @@ use std::{
 
 /// The connection that a body is read from.
 pub(crate) enum UpstreamBody {
-    /// An HTTP/1.1 connection: driven by reading the body, and returned to its pool as soon as the body is complete.
+    /// An HTTP/1.1 connection: driven by reading the body, and returned to its pool as soon as the
+    /// body is complete.
     H1 {
         connection: Box<UpstreamH1>,
         upstream: Arc<Upstream>,
     },
-    /// An HTTP/2 stream: driven by the connection's own task. Dropping the body releases the stream.
+    /// An HTTP/2 stream: driven by the connection's own task. Dropping the body releases the
+    /// stream.
     H2 {
         body: ReceivedBody,
         _upload: UploadTask,
@@ -43,7 +45,8 @@ pub(crate) enum UpstreamBody {
         body: Box<UpstreamBody>,
         translation: Box<TranslatedBody>,
     },
-    /// A body that passes unchanged while `watcher` sees its bytes, to read the request's rate limit cost or to keep a copy.
+    /// A body that passes unchanged while `watcher` sees its bytes, to read the request's rate
+    /// limit cost or to keep a copy.
     Watched {
         body: Box<UpstreamBody>,
         watcher: Box<dyn BodyWatcher>,
@@ -65,7 +68,8 @@ pub(crate) enum UpstreamBody {
     Ended,
 }
 
-/// A body that is being compressed. It ends with the compressor's last byte; the connection is released as soon as all has been read.
+/// A body that is being compressed. It ends with the compressor's last byte; the connection is
+/// released as soon as all has been read.
 pub(crate) struct CompressedBody {
     pub(super) source: UpstreamBody,
     pub(super) compressor: Compressor,
@@ -153,7 +157,8 @@ impl Body for UpstreamBody {
 }
 
 impl UpstreamBody {
-    /// Returns the gRPC call body that this body is or wraps. `None` if it is no response to a gRPC call.
+    /// Returns the gRPC call body that this body is or wraps. `None` if it is no response to a gRPC
+    /// call.
     pub(super) fn call(&mut self) -> Option<&mut CallBody> {
         match self {
             Self::Call(body) => Some(body),

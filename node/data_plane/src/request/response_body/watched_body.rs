@@ -18,8 +18,8 @@ pub(super) struct SharedBody(Mutex<SharedBodyState>);
 
 pub(super) struct SharedBodyState {
     pub(super) streamed: StreamedBody,
-    /// Whether a frame of the body may be ready that was not polled for. `unread_since` is when the HTTP/2 connection's driver first found
-    /// that.
+    /// Whether a frame of the body may be ready that was not polled for. `unread_since` is when the
+    /// HTTP/2 connection's driver first found that.
     is_unread: bool,
     unread_since: Option<Instant>,
     pub(super) in_flight: Option<InFlightGuard>,

@@ -1,5 +1,5 @@
-//! The tokens with which a caller has authenticated, kept for services that exchange them. They are never among a request's headers, so
-//! each destination gets only what was exchanged for it.
+//! The tokens with which a caller has authenticated, kept for services that exchange them. They are
+//! never among a request's headers, so each destination gets only what was exchanged for it.
 
 use crate::{
     outbound::upstream_credentials::{ExchangeError, Exchanger, SubjectToken},
@@ -55,7 +55,8 @@ pub(super) async fn attach(
         &*environment.telemetry.metrics,
         &environment.keys.issued.forgotten,
     );
-    // The request's own call ends a little sooner, and records its failure. That of another request may take longer.
+    // The request's own call ends a little sooner, and records its failure. That of another request
+    // may take longer.
     match timeout(
         within,
         exchanger.authorization(subject, service, within * 9 / 10, node),

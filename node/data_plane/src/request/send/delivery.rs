@@ -1,5 +1,5 @@
-//! Runs a supervised background task (an actor) for each queue. The task handles the queue's disk writes or broker connections, and
-//! delivers its messages.
+//! Runs a supervised background task (an actor) for each queue. The task handles the queue's disk
+//! writes or broker connections, and delivers its messages.
 
 mod attempt;
 mod deliverer;
@@ -29,21 +29,24 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-/// The interval for retrying queue files that could not be read, and for counting the messages that a queue has left in Redis.
+/// The interval for retrying queue files that could not be read, and for counting the messages that
+/// a queue has left in Redis.
 const RECOVERY: Duration = Duration::from_secs(1);
 
-/// The delay before another attempt to list the queues on disk, after their directory could not be read.
+/// The delay before another attempt to list the queues on disk, after their directory could not be
+/// read.
 const LIST_AGAIN: Duration = Duration::from_secs(10);
 
 struct QueueTask {
     queue: Weak<Queue>,
-    /// The node's shared request state. The reference is weak, because that state holds the supervision tree to which this task belongs.
+    /// The node's shared request state. The reference is weak, because that state holds the
+    /// supervision tree to which this task belongs.
     environment: Weak<RequestEnvironment>,
     outbound: Arc<Outbound>,
 }
 
-/// Adds an actor to the supervisor `branch` for each queue that is configured or has files on disk, and keeps doing so after each reload
-/// until the node ends.
+/// Adds an actor to the supervisor `branch` for each queue that is configured or has files on disk,
+/// and keeps doing so after each reload until the node ends.
 pub async fn add_actors(
     environment: Arc<RequestEnvironment>,
     outbound: Arc<Outbound>,
@@ -124,8 +127,8 @@ impl BackgroundTask for QueueTask {
     }
 }
 
-/// Runs one queue: its disk writes or broker connections, and its deliveries. If a reload changes the queue's broker, starts over with the
-/// messages that the files or the broker hold.
+/// Runs one queue: its disk writes or broker connections, and its deliveries. If a reload changes
+/// the queue's broker, starts over with the messages that the files or the broker hold.
 async fn serve(
     queue: Arc<Queue>,
     environment: Arc<RequestEnvironment>,
@@ -211,7 +214,8 @@ async fn connect(
     }
 }
 
-/// Records that a queue is stored in Redis. Once it is configured otherwise, counts the messages left there until there are none.
+/// Records that a queue is stored in Redis. Once it is configured otherwise, counts the messages
+/// left there until there are none.
 async fn watch_stream(
     queue: &Arc<Queue>,
     config: Option<&QueueConfig>,
@@ -258,7 +262,8 @@ async fn watch_stream(
 }
 
 impl RequestEnvironment {
-    /// Converts a broker message into a request. Also returns whether the message has an invalid signature.
+    /// Converts a broker message into a request. Also returns whether the message has an invalid
+    /// signature.
     fn read_of_broker(&self, message: BrokerMessage, config: &QueueConfig) -> (Message, bool) {
         let snapshot = self.snapshot.load();
         let is_of_provider = |name: &HeaderName| {

@@ -1,9 +1,10 @@
 //! The session affinity cookie, which keeps a caller on the same endpoint.
 //!
-//! Its value is a random number and a mark. The mark is a hash of the endpoint, keyed with the cluster's secret or, without a cluster, the
-//! secret in `state_dir`. So it reveals no address, and stays valid while other endpoints come and go. A node with another secret does not
-//! recognise the mark and hashes the number instead, which selects the same endpoint on all nodes. The number ends with a tag of the
-//! service, which keeps the caller on the same service of a traffic split.
+//! Its value is a random number and a mark. The mark is a hash of the endpoint, keyed with the
+//! cluster's secret or, without a cluster, the secret in `state_dir`. So it reveals no address, and
+//! stays valid while other endpoints come and go. A node with another secret does not recognise the
+//! mark and hashes the number instead, which selects the same endpoint on all nodes. The number
+//! ends with a tag of the service, which keeps the caller on the same service of a traffic split.
 
 use super::prepare::PreparedForward;
 use crate::{
@@ -16,7 +17,8 @@ use config::BalancePolicy;
 use http::{HeaderMap, HeaderValue, header};
 use std::sync::Arc;
 
-/// The most cookies of one name that are read. A browser also sends those that other services have set for shorter paths.
+/// The most cookies of one name that are read. A browser also sends those that other services have
+/// set for shorter paths.
 const COOKIES_MAX: usize = 4;
 
 /// Returns the number and the mark of each affinity cookie.
@@ -41,7 +43,8 @@ fn tagged(number: u64, service: &LiveService) -> u64 {
     number & !0xffff | cluster::stable_hash(&[service.service.name.as_str().as_bytes()]) & 0xffff
 }
 
-/// Returns the number in the caller's session affinity cookie, or a new random one. In a traffic split, it is tagged with the service.
+/// Returns the number in the caller's session affinity cookie, or a new random one. In a traffic
+/// split, it is tagged with the service.
 #[cold]
 pub(in crate::request) fn number(
     headers: &HeaderMap,
@@ -56,8 +59,8 @@ pub(in crate::request) fn number(
     }
 }
 
-/// Returns the side of a traffic split that has set the caller's affinity cookie. `None` if its weight is 0 by now, or if the split has a
-/// `sticky` key, which decides instead.
+/// Returns the side of a traffic split that has set the caller's affinity cookie. `None` if its
+/// weight is 0 by now, or if the split has a `sticky` key, which decides instead.
 pub fn side(to: &LiveForward, headers: &HeaderMap) -> Option<usize> {
     let mut before = 0;
     to.split.iter().position(|it| {
@@ -71,7 +74,8 @@ pub fn side(to: &LiveForward, headers: &HeaderMap) -> Option<usize> {
     })
 }
 
-/// Whether a line of `Cookie` has only the session affinity cookie, which says nothing about who the caller is.
+/// Whether a line of `Cookie` has only the session affinity cookie, which says nothing about who
+/// the caller is.
 pub(in crate::request) fn is_alone(line: &HeaderValue, service: &LiveService) -> bool {
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else {
         return false;
@@ -129,7 +133,8 @@ pub(in crate::request) fn answering_endpoint(
         .map(|(_, id)| *id)
 }
 
-/// Sets the session affinity cookie, unless the caller's cookie already points to the endpoint that has answered.
+/// Sets the session affinity cookie, unless the caller's cookie already points to the endpoint that
+/// has answered.
 pub(in crate::request) fn set(
     headers: &mut HeaderMap,
     forward: &PreparedForward<'_>,

@@ -1,7 +1,9 @@
-//! Sends a request to the route's next fallback if the current service is unreachable, or answers with one of the fallback's statuses.
+//! Sends a request to the route's next fallback if the current service is unreachable, or answers
+//! with one of the fallback's statuses.
 //!
-//! Each attempt is rebuilt from the request as it was after the access checks and external processors, so no service gets what was added
-//! for another. Limits are charged once, and no response headers are sent to the caller before the last attempt.
+//! Each attempt is rebuilt from the request as it was after the access checks and external
+//! processors, so no service gets what was added for another. Limits are charged once, and no
+//! response headers are sent to the caller before the last attempt.
 
 use super::{
     prepare::{self, PreparedAction, PreparedForward},
@@ -32,7 +34,8 @@ use config::KEY_HEADERS;
 use http::{HeaderMap, Response, StatusCode, header, request::Parts};
 use std::time::Duration;
 
-/// The longest time for which a service is skipped in favour of its fallback after a 429 with `Retry-After`.
+/// The longest time for which a service is skipped in favour of its fallback after a 429 with
+/// `Retry-After`.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A saved copy of a request's headers and body, from which it can be built again.
@@ -68,7 +71,8 @@ pub(in crate::request) async fn begin(
     Ok(())
 }
 
-/// Forwards a request, and on failure tries the route's fallbacks in turn. `action` is replaced for each further service.
+/// Forwards a request, and on failure tries the route's fallbacks in turn. `action` is replaced for
+/// each further service.
 pub(in crate::request) async fn forward<'a>(
     spare: Box<Spare>,
     action: &mut PreparedAction<'a>,
@@ -133,7 +137,8 @@ pub(in crate::request) async fn forward<'a>(
     }
 }
 
-/// Applies a fallback's `overload` and the checks of the request. Returns whether the request goes on, because only this service refuses it.
+/// Applies a fallback's `overload` and the checks of the request. Returns whether the request goes
+/// on, because only this service refuses it.
 async fn check_for_service<'a>(
     (to, failed): (&LiveDestination, Failed),
     spare: &Spare,
@@ -168,7 +173,8 @@ async fn check_for_service<'a>(
     checked.map(|()| false)
 }
 
-/// Makes a fallback the request's destination, if the request passes the checks that it would meet on a route to that service.
+/// Makes a fallback the request's destination, if the request passes the checks that it would meet
+/// on a route to that service.
 fn go_on<'a>(
     (live, to): Chosen<'a>,
     admitted: &mut AdmittedRequest<'a>,
@@ -230,7 +236,8 @@ fn conclude(
     service
         .outcomes
         .count((!is_of_caller).then_some(status.as_u16()));
-    // It is the purpose of some fallbacks to take what exceeds a quota, or what the service does not have.
+    // It is the purpose of some fallbacks to take what exceeds a quota, or what the service does
+    // not have.
     if !is_of_caller
         && (matches!(status.as_u16(), 401..=403)
             || Outcome::of_status(status.as_u16()) == Outcome::Failed)
@@ -306,7 +313,8 @@ fn count_skipped(admitted: &AdmittedRequest<'_>, parts: &mut Parts, context: &Re
     }
 }
 
-/// Whether the service gets a key from the caller and none from shoal, or a token that is only this caller's.
+/// Whether the service gets a key from the caller and none from shoal, or a token that is only this
+/// caller's.
 fn has_callers_key(prepared: &PreparedForward<'_>, sent: &HeaderMap) -> bool {
     let keys = || {
         KEY_HEADERS
@@ -342,7 +350,8 @@ fn failure(answer: &Answer, live: &LiveRoute) -> Option<&'static str> {
     }
 }
 
-/// Returns how long to skip a service after a 429: the seconds in its `Retry-After`, up to `PAUSE_MAX`. `None` for other responses.
+/// Returns how long to skip a service after a 429: the seconds in its `Retry-After`, up to
+/// `PAUSE_MAX`. `None` for other responses.
 fn pause(response: &Response<ResponseBody>) -> Option<Duration> {
     let seconds = response
         .headers()

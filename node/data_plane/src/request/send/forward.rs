@@ -1,8 +1,10 @@
-//! Forwards a request to an endpoint of its service, and to another one if the first attempt fails and a retry is safe.
+//! Forwards a request to an endpoint of its service, and to another one if the first attempt fails
+//! and a retry is safe.
 //!
-//! A retry is safe if no endpoint can have acted on the request, or if its method is idempotent and its body is still kept.
-//! Each attempt after the first is paid for from the service's retry budget, with one exception: a connection that was open
-//! already and that the endpoint closed before it looked at the request is replaced for free.
+//! A retry is safe if no endpoint can have acted on the request, or if its method is idempotent and
+//! its body is still kept. Each attempt after the first is paid for from the service's retry
+//! budget, with one exception: a connection that was open already and that the endpoint closed
+//! before it looked at the request is replaced for free.
 
 mod attempt;
 mod attempt_failure;
@@ -57,7 +59,8 @@ pub(crate) struct ForwardContext<'a> {
     pub(crate) world: &'a Arc<dyn World>,
     /// When the request began. Deadlines count from this instant.
     pub(crate) started: Instant,
-    /// The headers that shoal adds for the endpoint. `None` if they are among the request's headers already.
+    /// The headers that shoal adds for the endpoint. `None` if they are among the request's headers
+    /// already.
     pub(crate) added: Option<AddedHeaders<'a>>,
     /// The trace that is propagated to endpoints, if any.
     pub(crate) trace: Option<&'a Trace>,
@@ -66,7 +69,8 @@ pub(crate) struct ForwardContext<'a> {
     /// Where interim responses go, if a caller accepts any.
     pub(crate) interims: Option<&'a Arc<InterimResponses>>,
     pub(crate) caller_tokens: Option<&'a Arc<CallerTokens>>,
-    /// The record of the request's attempts. It must be kept until the body of the response has ended.
+    /// The record of the request's attempts. It must be kept until the body of the response has
+    /// ended.
     pub(crate) attempts: &'a mut Attempts,
 }
 
@@ -82,7 +86,8 @@ pub(crate) struct Caller<'a> {
 }
 
 impl<'a> ForwardContext<'a> {
-    /// Creates the context for a request that the node sends on its own. Its deadlines count from now.
+    /// Creates the context for a request that the node sends on its own. Its deadlines count from
+    /// now.
     pub(crate) fn own(world: &'a Arc<dyn World>, attempts: &'a mut Attempts) -> Self {
         Self {
             world,
@@ -113,14 +118,15 @@ impl<'a> ForwardContext<'a> {
     }
 }
 
-/// Whether endpoints get the request as a gRPC call. Over HTTP/1 that is so only if the service has gRPC method definitions, with which
-/// shoal translates requests of other forms into calls.
+/// Whether endpoints get the request as a gRPC call. Over HTTP/1 that is so only if the service has
+/// gRPC method definitions, with which shoal translates requests of other forms into calls.
 pub(crate) fn is_call(service: &LiveService, request: &UpstreamRequest, is_from_h1: bool) -> bool {
     (service.methods.is_some() || !is_from_h1)
         && is_grpc(Version::HTTP_2, &request.method, &request.headers)
 }
 
-/// Forwards a request, with retries. Returns the head of the endpoint's response; its body is still to come.
+/// Forwards a request, with retries. Returns the head of the endpoint's response; its body is still
+/// to come.
 pub(crate) async fn forward(
     to: &Outgoing<'_>,
     request: &mut UpstreamRequest,
@@ -192,7 +198,8 @@ pub(crate) async fn forward(
         to,
         tried: TriedEndpoints::default(),
     };
-    // Whether a closed connection to this endpoint was replaced already, and whether the next attempt has to open a new one.
+    // Whether a closed connection to this endpoint was replaced already, and whether the next
+    // attempt has to open a new one.
     let mut has_replaced = false;
     let mut needs_new = false;
     loop {
@@ -271,7 +278,8 @@ pub(crate) async fn forward(
     }
 }
 
-/// Records whether the service has accepted shoal's credentials. A refusal counts only if it cannot be meant for the caller's own.
+/// Records whether the service has accepted shoal's credentials. A refusal counts only if it cannot
+/// be meant for the caller's own.
 #[inline(never)]
 fn note_acceptance(
     credentials: &ServiceCredentials,
@@ -310,8 +318,8 @@ struct Retries<'a> {
 }
 
 impl Retries<'_> {
-    /// Returns the delay before the next attempt, and charges that attempt to the retry budget. `None` if no time, endpoint, retry or
-    /// budget is left.
+    /// Returns the delay before the next attempt, and charges that attempt to the retry budget.
+    /// `None` if no time, endpoint, retry or budget is left.
     fn next_delay(
         &self,
         attempt: &Attempt<'_>,
@@ -329,12 +337,14 @@ impl Retries<'_> {
         let is_allowed = !deadlines.is_over(world.now() + delay)
             && (may_repeat_endpoint || self.has_endpoint_besides(self.tried))
             && context.attempts.may_retry(self.policy.max)
-            // A request that tries an endpoint which failed others does so on behalf of all, and does not pay for its next attempt.
+            // A request that tries an endpoint which failed others does so on behalf of all, and
+            // does not pay for its next attempt.
             && (attempt.is_trial || self.withdraw(&**world));
         is_allowed.then_some(delay)
     }
 
-    /// Whether the retry policy would send the request to another endpoint if this one answered with a retryable status.
+    /// Whether the retry policy would send the request to another endpoint if this one answered
+    /// with a retryable status.
     fn may_follow_status(&self, endpoint: usize, context: &ForwardContext<'_>) -> bool {
         context.attempts.may_retry(self.policy.max)
             && !self.policy.statuses.is_empty()

@@ -1,4 +1,5 @@
-//! The span of a call that may outlast its request: a copy for a mirror, or a delivery from a queue. Only its headers know the trace.
+//! The span of a call that may outlast its request: a copy for a mirror, or a delivery from a
+//! queue. Only its headers know the trace.
 
 use crate::{
     request::environment::RequestEnvironment,

@@ -1,8 +1,10 @@
-//! Copies a request for its route's mirror services. The caller is never delayed: a separate task, in `exchange`, sends the copies.
+//! Copies a request for its route's mirror services. The caller is never delayed: a separate task,
+//! in `exchange`, sends the copies.
 //!
-//! The copies are sent after the route's own service has responded. So nothing is mirrored if that service does not respond, and if both
-//! services read the same clock, the mirror never sees an earlier time. A request that goes on to a fallback is not mirrored: the fallback
-//! may be the mirror, and its response is not the one to compare with.
+//! The copies are sent after the route's own service has responded. So nothing is mirrored if that
+//! service does not respond, and if both services read the same clock, the mirror never sees an
+//! earlier time. A request that goes on to a fallback is not mirrored: the fallback may be the
+//! mirror, and its response is not the one to compare with.
 
 mod answer_copy;
 mod exchange;
@@ -31,7 +33,8 @@ use tokio::sync::{Semaphore, oneshot};
 /// The memory limit for all copies of mirrored requests and their responses at a node, in bytes.
 const MEMORY_MAX: usize = 64 << 20;
 
-/// The bytes that a mirrored request counts in addition to its head and body: its task, and the buffers of its connection.
+/// The bytes that a mirrored request counts in addition to its head and body: its task, and the
+/// buffers of its connection.
 const COPY_OVERHEAD: usize = 48 << 10;
 
 /// The resources that all mirrored requests of a node share. Callers' requests use none of them.
@@ -50,12 +53,14 @@ impl Default for CopyResources {
     }
 }
 
-/// The copies of one request for its mirrors. They are held back until the route's own service has answered.
+/// The copies of one request for its mirrors. They are held back until the route's own service has
+/// answered.
 pub(in crate::request) struct Copies {
     /// The mirrors that were chosen for the request and do not get it, each with the reason.
     skipped: Vec<(Arc<LiveMirror>, CopyResult)>,
     targets: Vec<Target>,
-    /// The request and body to mirror. `None` if no mirror service gets a copy. The body is `None` if the request has none.
+    /// The request and body to mirror. `None` if no mirror service gets a copy. The body is `None`
+    /// if the request has none.
     request: Option<(CopiedRequest, Option<oneshot::Receiver<Copied>>)>,
 }
 
@@ -192,7 +197,8 @@ impl Copies {
     }
 }
 
-/// Reserves a slot and memory for a copy to a mirror. Copies are the first thing to be dropped when the node or a service is overloaded.
+/// Reserves a slot and memory for a copy to a mirror. Copies are the first thing to be dropped when
+/// the node or a service is overloaded.
 fn target(
     mirror: &Arc<LiveMirror>,
     forward: &PreparedForward<'_>,

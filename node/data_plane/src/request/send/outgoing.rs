@@ -1,6 +1,8 @@
-//! Where a request is sent. [`forward`](crate::request::send::forward::forward) takes nothing else, and this needs one of the route's destinations.
+//! Where a request is sent. [`forward`](crate::request::send::forward::forward) takes nothing else,
+//! and this needs one of the route's destinations.
 //!
-//! It also builds the requests that the node itself originates: cache fetches, deliveries, copies, error pages and calls of processors.
+//! It also builds the requests that the node itself originates: cache fetches, deliveries, copies,
+//! error pages and calls of processors.
 
 use super::forward::{self, AttemptBody, ForwardContext, UpstreamRequest};
 use crate::{
@@ -18,7 +20,8 @@ use std::sync::Arc;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Outgoing<'a> {
-    /// The route, which has the deadlines and the retry policy where they differ from those of the service.
+    /// The route, which has the deadlines and the retry policy where they differ from those of the
+    /// service.
     pub(crate) route: &'a LiveRoute,
     pub(crate) destination: &'a LiveDestination,
     pub(crate) affinity: Affinity,
@@ -72,7 +75,8 @@ impl<'a> Outgoing<'a> {
         }
     }
 
-    /// Sends a request of the node's own. A service with `grpc` gets it as a gRPC call, whose response is translated back.
+    /// Sends a request of the node's own. A service with `grpc` gets it as a gRPC call, whose
+    /// response is translated back.
     pub(in crate::request) async fn send(
         &self,
         own: OwnRequest<'_>,

@@ -37,20 +37,24 @@ pub(in crate::request) enum PreparedAction<'a> {
     Enqueue(PreparedForward<'a>),
     /// The response gives the status of a request that was stored in a queue.
     QueueStatus,
-    /// The request is not forwarded after all, because the cache or a static file has provided this response.
+    /// The request is not forwarded after all, because the cache or a static file has provided this
+    /// response.
     Answered(Option<Response<ResponseBody>>),
 }
 
 pub(in crate::request) struct PreparedForward<'a> {
     pub(in crate::request) to: Outgoing<'a>,
     pub(in crate::request) request: UpstreamRequest,
-    /// The pending gRPC call, once the request has been translated into one. The caller gets its response in another form.
+    /// The pending gRPC call, once the request has been translated into one. The caller gets its
+    /// response in another form.
     pub(in crate::request) call: Option<Box<PendingCall>>,
-    /// A copy of the request as the caller sent it. `None` as long as nothing that later steps read has been changed in `request`.
+    /// A copy of the request as the caller sent it. `None` as long as nothing that later steps read
+    /// has been changed in `request`.
     pub(in crate::request) sent: Option<Box<SentRequest>>,
 }
 
-/// Prepares the action of the request's route. A request that is forwarded takes the headers out of `parts`.
+/// Prepares the action of the request's route. A request that is forwarded takes the headers out of
+/// `parts`.
 #[inline(always)]
 pub(in crate::request) fn action<'a>(
     admitted: &mut AdmittedRequest<'a>,
@@ -204,7 +208,8 @@ fn upstream_request(
     }
 }
 
-/// Applies the size and pace limits to a request body. If the method is idempotent, the body is also buffered for retries.
+/// Applies the size and pace limits to a request body. If the method is idempotent, the body is
+/// also buffered for retries.
 fn upload(
     body: IncomingBody,
     method: &Method,
@@ -230,7 +235,8 @@ fn upload(
     }
 }
 
-/// Limits the size and the pace of a request body, and records its upload status in the request's context.
+/// Limits the size and the pace of a request body, and records its upload status in the request's
+/// context.
 #[inline]
 pub(in crate::request) fn limited_upload(
     body: IncomingBody,

@@ -1,5 +1,6 @@
-//! Asks a language model for the usage of a streamed completion, which OpenAI's API reports only on request. A caller that has not asked
-//! does not get the additional event. `crate::bodies::stream_usage` changes the bodies.
+//! Asks a language model for the usage of a streamed completion, which OpenAI's API reports only on
+//! request. A caller that has not asked does not get the additional event.
+//! `crate::bodies::stream_usage` changes the bodies.
 
 use super::{
     forward::{self, AttemptBody, UpstreamRequest},
@@ -46,7 +47,8 @@ pub(in crate::request) fn wants_body(
         )
 }
 
-/// Other APIs report usage unasked, and refuse the option. A route that edits the option has decided itself.
+/// Other APIs report usage unasked, and refuse the option. A route that edits the option has
+/// decided itself.
 fn is_completion(
     live: &LiveRoute,
     service: &LiveService,
@@ -77,8 +79,8 @@ fn is_completion(
         && !edited.any(is_options)
 }
 
-/// Forwards a request whose body is in memory. Some providers refuse the option without naming it, so after any refusal of
-/// the body the request is sent as it was.
+/// Forwards a request whose body is in memory. Some providers refuse the option without naming it,
+/// so after any refusal of the body the request is sent as it was.
 pub(in crate::request) async fn forward(
     prepared: &mut PreparedForward<'_>,
     checked: &CheckedRequest<'_>,
@@ -101,7 +103,8 @@ pub(in crate::request) async fn forward(
     forward::forward(&prepared.to, &mut prepared.request, context).await
 }
 
-/// Returns a copy of the request that asks for usage. `None` if the request is not for a stream, or asks already.
+/// Returns a copy of the request that asks for usage. `None` if the request is not for a stream, or
+/// asks already.
 async fn asking(
     prepared: &mut PreparedForward<'_>,
     context: &mut RequestContext,

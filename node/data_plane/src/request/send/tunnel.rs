@@ -1,4 +1,5 @@
-//! Joins two upgraded connections until either ends, neither has sent anything for the idle timeout, or the caller has signed out.
+//! Joins two upgraded connections until either ends, neither has sent anything for the idle
+//! timeout, or the caller has signed out.
 
 use super::forward::InFlightGuard;
 use crate::{
@@ -31,12 +32,14 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf, split};
 /// The most bytes that are read at once: one record of TLS.
 const PIECE_MAX: usize = 16 << 10;
 
-/// The caller's side of a tunnel: its connection, and the identity and route to which the tunnel's bytes are attributed in usage reports.
+/// The caller's side of a tunnel: its connection, and the identity and route to which the tunnel's
+/// bytes are attributed in usage reports.
 pub(crate) struct TunnelCaller {
     connection: Arc<ConnectionContext>,
     identity: Option<Arc<Identity>>,
     route: Option<RouteId>,
-    /// The bytes read from the caller and from the endpoint that have not been added to the usage statistics yet.
+    /// The bytes read from the caller and from the endpoint that have not been added to the usage
+    /// statistics yet.
     bytes: [AtomicU64; 2],
 }
 
@@ -66,7 +69,8 @@ impl TunnelCaller {
     }
 }
 
-/// Copies bytes both ways in a task of its own. Until the tunnel ends, the caller's connection counts as open and the request as in flight.
+/// Copies bytes both ways in a task of its own. Until the tunnel ends, the caller's connection
+/// counts as open and the request as in flight.
 pub(crate) fn spawn_tunnel(
     caller_half: OnUpgrade,
     endpoint_half: Tunnel,
@@ -105,8 +109,9 @@ pub(crate) fn spawn_tunnel(
     });
 }
 
-/// Copies each way until its reader has no more. An error in one direction does not end the other: a side that no longer reads may still
-/// send. Errors are dropped, because both connections are closed afterwards.
+/// Copies each way until its reader has no more. An error in one direction does not end the other:
+/// a side that no longer reads may still send. Errors are dropped, because both connections are
+/// closed afterwards.
 async fn both_ways(
     down: &mut (impl AsyncRead + AsyncWrite + Unpin),
     up: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -124,7 +129,8 @@ async fn both_ways(
     futures_util::future::join(upwards, downwards).await;
 }
 
-/// Copies until the reader has no more. Unlike `tokio::io::copy`, it holds no buffer while it waits for the reader.
+/// Copies until the reader has no more. Unlike `tokio::io::copy`, it holds no buffer while it waits
+/// for the reader.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
@@ -159,7 +165,8 @@ async fn wait_until_idle(activity: &AtomicU64, idle: Duration, caller: &TunnelCa
     }
 }
 
-/// The endpoint's half of a tunnel. Bytes that were read together with its response head come first.
+/// The endpoint's half of a tunnel. Bytes that were read together with its response head come
+/// first.
 struct UpstreamHalf {
     first: Bytes,
     stream: BoxStream,

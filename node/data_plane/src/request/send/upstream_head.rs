@@ -1,5 +1,5 @@
-//! Builds the upstream request headers from the caller's headers in two steps: shoal's own removals and additions, then the configured
-//! edits. `shoal explain` runs the same steps as a real request.
+//! Builds the upstream request headers from the caller's headers in two steps: shoal's own removals
+//! and additions, then the configured edits. `shoal explain` runs the same steps as a real request.
 
 use crate::{
     live::snapshot::LiveRoute,
@@ -27,8 +27,8 @@ pub struct UpstreamHead<'a> {
 }
 
 impl UpstreamHead<'_> {
-    /// Removes the request headers that the endpoint must not get, and adds shoal's own. `added` is called only if the route's
-    /// configuration names one of the headers that shoal adds.
+    /// Removes the request headers that the endpoint must not get, and adds shoal's own. `added` is
+    /// called only if the route's configuration names one of the headers that shoal adds.
     #[inline(always)]
     pub fn replace_own<'h>(
         self,
@@ -77,7 +77,8 @@ impl UpstreamHead<'_> {
         {
             processed.insert_into(headers);
         }
-        // The caller's own headers of these names were removed before. Edits may change them, and so need them among the others.
+        // The caller's own headers of these names were removed before. Edits may change them, and
+        // so need them among the others.
         if let Some(identity) = identity
             && !live.route.request.headers.is_empty()
         {
@@ -93,8 +94,8 @@ impl UpstreamHead<'_> {
         }
     }
 
-    /// Applies the request header edits of the service and the route. They come after the headers that shoal itself writes, so that they
-    /// take precedence.
+    /// Applies the request header edits of the service and the route. They come after the headers
+    /// that shoal itself writes, so that they take precedence.
     #[inline(always)]
     pub fn edit(self, parts: &mut Parts, request_id: &RequestId, is_h1: bool) {
         let Self {
@@ -137,8 +138,8 @@ impl UpstreamHead<'_> {
         }
     }
 
-    /// Removes the caller's headers whose names are lookalike spellings of those that the route, its services or its external processors
-    /// change.
+    /// Removes the caller's headers whose names are lookalike spellings of those that the route,
+    /// its services or its external processors change.
     #[cold]
     fn remove_lookalikes(
         self,
@@ -157,7 +158,8 @@ impl UpstreamHead<'_> {
     }
 }
 
-/// A request extension that saves the value of `Upgrade` while the request's other headers are changed.
+/// A request extension that saves the value of `Upgrade` while the request's other headers are
+/// changed.
 #[derive(Clone)]
 struct OfferedProtocols(Option<HeaderValue>);
 

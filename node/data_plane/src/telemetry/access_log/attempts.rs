@@ -1,4 +1,5 @@
-//! Encodes the `attempts` field of an access log line, which lists the attempts to send the request to an endpoint.
+//! Encodes the `attempts` field of an access log line, which lists the attempts to send the request
+//! to an endpoint.
 
 use super::line::{count, field, millis};
 use std::time::Duration;

@@ -1,7 +1,9 @@
-//! Encodes an access log line in a custom format: as JSON with the configured fields, or as text from a template.
+//! Encodes an access log line in a custom format: as JSON with the configured fields, or as text
+//! from a template.
 //!
-//! In a text line, bytes of a value that would end the line, a quoted string or a column are escaped as `\xHH`, as nginx does. A missing
-//! value is `-`. Values are bounded and redacted as in the default line.
+//! In a text line, bytes of a value that would end the line, a quoted string or a column are
+//! escaped as `\xHH`, as nginx does. A missing value is `-`. Values are bounded and redacted as in
+//! the default line.
 
 use super::{
     attempts,
@@ -20,7 +22,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// Characters that, like the space, count as column separators of a log line if its template has them outside quotation marks.
+/// Characters that, like the space, count as column separators of a log line if its template has
+/// them outside quotation marks.
 const SEPARATORS: &[u8] = b",;|]'";
 
 #[derive(Debug)]
@@ -30,7 +33,8 @@ pub(crate) struct LineFormat {
     query: QueryRedaction,
     node: Arc<str>,
     region: Arc<str>,
-    /// The column separators of the log format. They are escaped in values that stand outside quotation marks.
+    /// The column separators of the log format. They are escaped in values that stand outside
+    /// quotation marks.
     separators: Vec<u8>,
 }
 
@@ -175,8 +179,8 @@ impl LineFormat {
         }
     }
 
-    /// Renders the value of one field of a configured JSON log format. A value that is a single placeholder keeps its type, and is `None`
-    /// if the placeholder has no value.
+    /// Renders the value of one field of a configured JSON log format. A value that is a single
+    /// placeholder keeps its type, and is `None` if the placeholder has no value.
     fn member<'a>(
         &'a self,
         parts: &'a [LogPart],
@@ -377,7 +381,8 @@ fn milliseconds(duration: Duration) -> FieldValue<'static> {
     FieldValue::Json(written(|out| millis(out, b"", duration)))
 }
 
-/// Returns the value, without its key, of the JSON field that `write` appends to a default log line. `None` if it appends nothing.
+/// Returns the value, without its key, of the JSON field that `write` appends to a default log
+/// line. `None` if it appends nothing.
 fn without_key(write: impl FnOnce(&mut Vec<u8>)) -> Option<FieldValue<'static>> {
     let mut member = written(write);
     Some(FieldValue::Json(

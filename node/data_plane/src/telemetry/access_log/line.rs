@@ -1,7 +1,7 @@
 //! Encodes one request as one line of JSON.
 //!
-//! The fields have a fixed order, and absent ones are omitted. A line has no query string, no redacted header values, and no value
-//! longer than 1 KiB.
+//! The fields have a fixed order, and absent ones are omitted. A line has no query string, no
+//! redacted header values, and no value longer than 1 KiB.
 
 use super::{
     attempts::{self, AttemptRecord},
@@ -60,7 +60,8 @@ pub struct AccessLogLine<'a> {
     /// The endpoint address of the last attempt to forward the request.
     pub upstream: Option<&'a str>,
     pub retries: u32,
-    /// All attempts to send the request to an endpoint, if there was more than one or one failed. Empty otherwise.
+    /// All attempts to send the request to an endpoint, if there was more than one or one failed.
+    /// Empty otherwise.
     pub attempts: &'a [AttemptRecord],
     /// What the cache did, and why it did not store the response.
     pub cache: Option<(&'static str, Option<&'static str>)>,
@@ -111,7 +112,8 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) waited: Duration,
     /// Where the route is in the configuration.
     pub(crate) route: Option<&'a SourceLocation>,
-    /// The rate limit of which the caller has the least left: its name, what is left of it, and its burst.
+    /// The rate limit of which the caller has the least left: its name, what is left of it, and its
+    /// burst.
     pub(crate) remaining: Option<(&'a str, u64, u64)>,
 }
 
@@ -132,16 +134,18 @@ pub(crate) struct UnreadableLine<'a> {
 pub struct AccessLogPolicy {
     success: SamplingRate,
     errors: SamplingRate,
-    /// Whether the access log is written locally (to a file or standard output) in the default format, which has all fields.
+    /// Whether the access log is written locally (to a file or standard output) in the default
+    /// format, which has all fields.
     pub(super) writes_default_line: bool,
     /// The format of lines for a file or standard output, if it is not the default one.
     pub(super) format: Option<LineFormat>,
-    /// Whether log lines are needed in another form than the default one: there is a `format`, or `is_exported` is set.
+    /// Whether log lines are needed in another form than the default one: there is a `format`, or
+    /// `is_exported` is set.
     pub(super) has_other_forms: bool,
     /// Whether lines go to a collector.
     pub(super) is_exported: bool,
-    /// The format of the text of log records that are exported by OTLP, unless it is the default one. `exported_fields` is the same for
-    /// their attributes.
+    /// The format of the text of log records that are exported by OTLP, unless it is the default
+    /// one. `exported_fields` is the same for their attributes.
     pub(crate) exported_text: Option<LineFormat>,
     pub(crate) exported_fields: Option<LineFormat>,
     pub(crate) span_attributes: Option<LineFormat>,
@@ -268,8 +272,8 @@ impl AccessLogPolicy {
         }
     }
 
-    /// Whether to log a request. A request that the node has refused counts as an error whatever its status, which is always 200 for
-    /// gRPC.
+    /// Whether to log a request. A request that the node has refused counts as an error whatever
+    /// its status, which is always 200 for gRPC.
     pub fn wants(&self, status: StatusCode, refused: bool, chance: u64) -> bool {
         let share = if status.as_u16() < 400 && !refused {
             self.success
@@ -279,8 +283,8 @@ impl AccessLogPolicy {
         chance >> 32 < share.0
     }
 
-    /// Copies the request headers that the access log line may contain, because the request is gone when the line is written. The result is
-    /// empty if no requests are logged.
+    /// Copies the request headers that the access log line may contain, because the request is gone
+    /// when the line is written. The result is empty if no requests are logged.
     #[inline]
     pub fn select_headers(&self, headers: &HeaderMap) -> HeaderMap {
         let mut kept = HeaderMap::new();
@@ -385,7 +389,8 @@ impl AccessLogPolicy {
         out.extend_from_slice(b"}\n");
     }
 
-    /// Encodes a recent request as one JSON object: its access log line, with the fields of `record` added.
+    /// Encodes a recent request as one JSON object: its access log line, with the fields of
+    /// `record` added.
     pub(crate) fn encode_record(
         &self,
         line: &AccessLogLine<'_>,
@@ -444,7 +449,8 @@ impl AccessLogPolicy {
         })
     }
 
-    /// Returns the request headers that are configured to be logged, each with its values. Those of redacted headers are replaced.
+    /// Returns the request headers that are configured to be logged, each with its values. Those of
+    /// redacted headers are replaced.
     pub(crate) fn shown_headers<'a>(
         &'a self,
         headers: &'a HeaderMap,
@@ -483,7 +489,8 @@ impl AccessLogPolicy {
         self.errors != SamplingRate(0)
     }
 
-    /// Appends the log line for requests that could not be parsed. The line has no method, path or headers, because those are unknown.
+    /// Appends the log line for requests that could not be parsed. The line has no method, path or
+    /// headers, because those are unknown.
     pub(super) fn encode_unreadable(&self, line: &UnreadableLine<'_>, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"ts\":\"");
         timestamp(out, line.wall);
@@ -545,7 +552,8 @@ impl AccessLogPolicy {
     }
 }
 
-/// Joins several values of one header as RFC 9110 specifies. Stops when the result will be truncated anyway.
+/// Joins several values of one header as RFC 9110 specifies. Stops when the result will be
+/// truncated anyway.
 pub(super) fn joined<'a>(values: impl Iterator<Item = &'a HeaderValue>) -> Vec<u8> {
     let mut joined = Vec::new();
     for value in values {
@@ -579,7 +587,8 @@ pub(super) fn field(out: &mut Vec<u8>, key: &[u8], value: &str) {
     json::write_string(out, value.as_bytes(), FIELD_MAX);
 }
 
-/// Appends a JSON field with a value that shoal has written itself, and that needs no escapes. The opening quote is part of `key`.
+/// Appends a JSON field with a value that shoal has written itself, and that needs no escapes. The
+/// opening quote is part of `key`.
 fn unescaped(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     out.extend_from_slice(key);
     out.extend_from_slice(value);
@@ -605,7 +614,8 @@ pub(super) fn millis(out: &mut Vec<u8>, key: &[u8], duration: Duration) {
     json::write_digits::<3>(out, (micros % 1000) as u32);
 }
 
-/// Appends a time in the form of RFC 3339, in UTC with milliseconds: `2026-11-24T06:46:01.123Z`. Times before 1970 become 1970.
+/// Appends a time in the form of RFC 3339, in UTC with milliseconds: `2026-11-24T06:46:01.123Z`.
+/// Times before 1970 become 1970.
 pub(crate) fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
     let since = unix_time(wall);
     let days = since.as_secs() / 86_400;
@@ -622,8 +632,9 @@ pub(crate) fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
     out.extend_from_slice(&text);
 }
 
-/// Returns the Gregorian date of a day that is given as days since 1970-01-01. Years are counted from March, so that a leap day is the
-/// last day of its year; 400 such years have 146,097 days. Dates after 9999 become the last day of 9999.
+/// Returns the Gregorian date of a day that is given as days since 1970-01-01. Years are counted
+/// from March, so that a leap day is the last day of its year; 400 such years have 146,097 days.
+/// Dates after 9999 become the last day of 9999.
 pub(super) fn date(days: u64) -> (u32, u32, u32) {
     const LAST: u64 = 2_932_896;
     // 719,468 days lie between 0000-03-01 and 1970-01-01.

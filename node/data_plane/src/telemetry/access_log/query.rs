@@ -1,10 +1,12 @@
-//! Redacts query strings for the access log. The whole query is shown, except for values that may be credentials.
+//! Redacts query strings for the access log. The whole query is shown, except for values that may
+//! be credentials.
 
 use super::line::REDACTED;
 use actors::credentials::api_keys::contains_api_key;
 use config::{AccessLogConfig, percent};
 
-/// Query parameters whose names end with one of these words are redacted: they hold credentials in OAuth, signed URLs and most APIs.
+/// Query parameters whose names end with one of these words are redacted: they hold credentials in
+/// OAuth, signed URLs and most APIs.
 const SECRET_ENDINGS: [&str; 6] = [
     "token",
     "key",

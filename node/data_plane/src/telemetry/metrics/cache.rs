@@ -36,7 +36,8 @@ impl CacheMetrics {
     }
 }
 
-/// Counts the cache's results for a route. Each label value (`word`) is passed with its index (`number`) among the values of its label.
+/// Counts the cache's results for a route. Each label value (`word`) is passed with its index
+/// (`number`) among the values of its label.
 impl RouteCacheMetrics {
     pub fn new(metrics: &Arc<Metrics>, route: &str) -> Self {
         Self {

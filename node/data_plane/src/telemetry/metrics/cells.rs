@@ -1,7 +1,8 @@
 //! Counters and gauges. All users of the same label values share one cell.
 //!
-//! Requests update a cell directly, with one atomic addition. Values that are tracked elsewhere are written through the `metrics` crate,
-//! using either its traits or its handles. A handle costs an indirect call.
+//! Requests update a cell directly, with one atomic addition. Values that are tracked elsewhere are
+//! written through the `metrics` crate, using either its traits or its handles. A handle costs an
+//! indirect call.
 
 use super::MetricKind;
 use crate::telemetry::{histogram::Histogram, sums::Sums};
@@ -25,12 +26,13 @@ pub struct Counter(Arc<Sums<1>>);
 #[derive(Clone, Default)]
 pub struct Gauge(pub(super) Arc<GaugeValue>);
 
-/// A gauge's value: the sum of `whole`, which is changed by whole numbers, and `base`, which is set. So counting is a single atomic
-/// addition, without a loop.
+/// A gauge's value: the sum of `whole`, which is changed by whole numbers, and `base`, which is
+/// set. So counting is a single atomic addition, without a loop.
 #[derive(Default)]
 pub(super) struct GaugeValue {
     whole: Sums<1>,
-    /// The part of the gauge's value that is assigned rather than incremented or decremented, as the bits of an `f64`.
+    /// The part of the gauge's value that is assigned rather than incremented or decremented, as
+    /// the bits of an `f64`.
     base: AtomicU64,
 }
 

@@ -1,4 +1,5 @@
-//! The metrics of a route whose responses report their cost. A series is created when it is first incremented.
+//! The metrics of a route whose responses report their cost. A series is created when it is first
+//! incremented.
 
 use super::{COST, COST_REQUESTS, Counter, Metrics};
 use std::sync::{Arc, OnceLock};
@@ -20,8 +21,8 @@ impl RouteCostMetrics {
         }
     }
 
-    /// Counts a request and its rate limit cost. `basis` is the label value that says how the cost was determined, and `number` is its
-    /// index among that label's values.
+    /// Counts a request and its rate limit cost. `basis` is the label value that says how the cost
+    /// was determined, and `number` is its index among that label's values.
     pub fn count(&self, number: usize, basis: &str, cost: u64) {
         let new = || {
             [&COST_REQUESTS, &COST]

@@ -1,6 +1,7 @@
 //! Writes the Prometheus text format, version 0.0.4.
 //!
-//! Each family is locked only while its cells are collected, so that a request that needs a new handle does not wait for a scrape.
+//! Each family is locked only while its cells are collected, so that a request that needs a new
+//! handle does not wait for a scrape.
 
 use super::{Counter, FAMILIES, METRICS_SERIES, MetricCell, MetricKind, MetricUnit, Metrics};
 use crate::telemetry::histogram::HistogramSnapshot;

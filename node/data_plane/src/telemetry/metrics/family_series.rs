@@ -1,5 +1,5 @@
-//! All series of one metric family: those that are exported separately, and those that are merged under `_other` because `max_series` was
-//! reached.
+//! All series of one metric family: those that are exported separately, and those that are merged
+//! under `_other` because `max_series` was reached.
 
 use super::{LabelValues, MetricFamily, MetricUnit, OTHER, cells::MetricCell, lock};
 use std::{collections::BTreeMap, sync::Mutex};
@@ -12,14 +12,16 @@ pub(super) struct FamilySeries {
     series: Mutex<SeriesGroups>,
 }
 
-/// The values of a metric family's series, by whether they are exported separately or merged under `_other`. A merged series still keeps
-/// its own value, because its users set absolute values, and `shoal status` reads those of each route.
+/// The values of a metric family's series, by whether they are exported separately or merged under
+/// `_other`. A merged series still keeps its own value, because its users set absolute values, and
+/// `shoal status` reads those of each route.
 #[derive(Default)]
 struct SeriesGroups {
     own: SeriesMap,
     beyond: SeriesMap,
-    /// The past counts that the `_other` overflow series include in addition to the series in `beyond`: those of configuration objects that
-    /// were removed or now have their own series. They are kept because a counter must not decrease.
+    /// The past counts that the `_other` overflow series include in addition to the series in
+    /// `beyond`: those of configuration objects that were removed or now have their own series.
+    /// They are kept because a counter must not decrease.
     shared: SeriesMap,
 }
 
@@ -31,8 +33,9 @@ impl FamilySeries {
         }
     }
 
-    /// Returns the counter, gauge or histogram with these label values. `reserve` tries to reserve room for its series within `max_series`.
-    /// If a new series gets no room, it is returned as `Err`, and is exported as part of `_other`.
+    /// Returns the counter, gauge or histogram with these label values. `reserve` tries to reserve
+    /// room for its series within `max_series`. If a new series gets no room, it is returned as
+    /// `Err`, and is exported as part of `_other`.
     pub(super) fn cell(
         &self,
         values: &[&str],
@@ -66,7 +69,8 @@ impl FamilySeries {
             .clone())
     }
 
-    /// Exports series that are merged under `_other` separately, for as long as `reserve` finds room for them within `max_series`.
+    /// Exports series that are merged under `_other` separately, for as long as `reserve` finds
+    /// room for them within `max_series`.
     pub(super) fn separate(&self, reserve: impl Fn() -> bool) {
         let SeriesGroups {
             own,
@@ -92,7 +96,8 @@ impl FamilySeries {
         lock(&self.series).own.insert(values, cell);
     }
 
-    /// Returns the counters, gauges or histograms of the series that `is_wanted` accepts, each with its label values.
+    /// Returns the counters, gauges or histograms of the series that `is_wanted` accepts, each with
+    /// its label values.
     pub(super) fn cells(
         &self,
         is_wanted: impl Fn(&[Box<str>], &MetricCell) -> bool,
@@ -105,7 +110,8 @@ impl FamilySeries {
             .collect()
     }
 
-    /// Removes metric series. Returns how many of them were exported separately rather than merged under `_other`.
+    /// Removes metric series. Returns how many of them were exported separately rather than merged
+    /// under `_other`.
     pub(super) fn remove(&self, mut is_gone: impl FnMut(&[Box<str>]) -> bool) -> usize {
         let SeriesGroups {
             own,
@@ -124,8 +130,8 @@ impl FamilySeries {
         before - own.len()
     }
 
-    /// Removes the metric series whose first label has this value, without looking at the others. Returns how many were exported separately
-    /// rather than merged under `_other`.
+    /// Removes the metric series whose first label has this value, without looking at the others.
+    /// Returns how many were exported separately rather than merged under `_other`.
     pub(super) fn remove_by_first(&self, first: &str) -> usize {
         let SeriesGroups {
             own,
@@ -157,7 +163,8 @@ impl FamilySeries {
             .collect()
     }
 
-    /// Returns the cell of each series that the metric family exposes, including the sums under `_other`.
+    /// Returns the cell of each series that the metric family exposes, including the sums under
+    /// `_other`.
     pub(super) fn lines(&self) -> SeriesMap {
         let series = lock(&self.series);
         let mut lines = series.own.clone();
@@ -170,7 +177,8 @@ impl FamilySeries {
         lock(&self.series).beyond.len()
     }
 
-    /// Returns the number of this metric family's `_other` series, into which series beyond `max_series` are merged.
+    /// Returns the number of this metric family's `_other` series, into which series beyond
+    /// `max_series` are merged.
     pub(super) fn shared(&self) -> usize {
         self.sums(&lock(&self.series)).len()
     }
@@ -211,7 +219,8 @@ impl FamilySeries {
         sums
     }
 
-    /// Returns the label values of the `_other` series into which a series with these label values is merged.
+    /// Returns the label values of the `_other` series into which a series with these label values
+    /// is merged.
     fn shared_values(&self, values: &[Box<str>]) -> Box<[Box<str>]> {
         let other =
             self.family
@@ -234,8 +243,8 @@ fn with_first<'m>(
         .take_while(move |(values, _)| *values[0] == *first)
 }
 
-/// Adds the counts of a counter or histogram permanently to the `_other` overflow series into which it was merged, so that `_other` does
-/// not decrease when that merging ends.
+/// Adds the counts of a counter or histogram permanently to the `_other` overflow series into which
+/// it was merged, so that `_other` does not decrease when that merging ends.
 fn add_to_shared(shared: &mut SeriesMap, other: Box<[Box<str>]>, cell: &MetricCell) {
     match (shared.get(&other), cell) {
         (_, MetricCell::Gauge(_)) => {}

@@ -1,8 +1,8 @@
-//! Handles of the metric cells (counters, gauges and histograms) that a configuration revision uses, so that counting a request needs no
-//! look-up.
+//! Handles of the metric cells (counters, gauges and histograms) that a configuration revision
+//! uses, so that counting a request needs no look-up.
 //!
-//! A route gets its cells when it handles its first request: most of ten thousand routes are rarely used, and a reload should not create
-//! their cells.
+//! A route gets its cells when it handles its first request: most of ten thousand routes are rarely
+//! used, and a reload should not create their cells.
 
 use super::{
     ACTOR_MAILBOX_DEPTH, ACTOR_MAILBOX_FILL, ACTOR_RESTARTS, AUTH_DECISIONS, COMPRESSION_BYTES,
@@ -54,8 +54,9 @@ type DurationsByClass = [OnceLock<Arc<Histogram>>; 5];
 pub struct RouteTotals {
     /// The number of responses in each status class, from 1xx to 5xx.
     pub classes: [u64; 5],
-    /// The number of responses that took no longer than each of the [`REQUEST_BOUNDS`](crate::telemetry::histogram::REQUEST_BOUNDS),
-    /// followed by the total count.
+    /// The number of responses that took no longer than each of the
+    /// [`REQUEST_BOUNDS`](crate::telemetry::histogram::REQUEST_BOUNDS), followed by the total
+    /// count.
     pub durations: [u64; 18],
 }
 
@@ -64,7 +65,8 @@ pub struct RouteTotals {
 pub struct CompletedRequest<'a> {
     pub method: &'a Method,
     pub status: StatusCode,
-    /// The time from the first byte of the request to the last byte of the response, or to its head if it has no declared length.
+    /// The time from the first byte of the request to the last byte of the response, or to its head
+    /// if it has no declared length.
     pub duration: Duration,
     /// Size of the request body.
     pub bytes_in: u64,
@@ -75,7 +77,8 @@ pub struct CompletedRequest<'a> {
 const METHODS: [&str; 8] = [
     "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "_OTHER",
 ];
-/// The status codes whose series exist from the start, so that the first response is an increase from 0.
+/// The status codes whose series exist from the start, so that the first response is an increase
+/// from 0.
 const FIRST_CODES: [&str; 5] = ["200", "500", "502", "503", "504"];
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
@@ -189,8 +192,9 @@ pub enum Unrouted {
     Monitoring,
 }
 
-/// The metrics of requests without a route. They are exported as one group, while `shoal traffic` shows unmatched requests and built-in
-/// paths separately, and leaves out health probes and scrapes.
+/// The metrics of requests without a route. They are exported as one group, while `shoal traffic`
+/// shows unmatched requests and built-in paths separately, and leaves out health probes and
+/// scrapes.
 pub struct UnroutedMetrics {
     all: RouteMetrics,
     unmatched: RouteMetrics,
@@ -217,7 +221,8 @@ impl UnroutedMetrics {
         }
     }
 
-    /// Returns the metrics registry that is never exported. It counts the requests without a route, except health probes and scrapes.
+    /// Returns the metrics registry that is never exported. It counts the requests without a route,
+    /// except health probes and scrapes.
     pub(crate) fn unpublished(&self) -> &Metrics {
         &self.unmatched.metrics
     }
@@ -244,13 +249,14 @@ fn method_index(method: &Method) -> usize {
     }
 }
 
-/// Returns the index of a status class. A status above 599 counts as `5xx`, because it is not a success.
+/// Returns the index of a status class. A status above 599 counts as `5xx`, because it is not a
+/// success.
 fn class_index(status: StatusCode) -> usize {
     usize::from(status.as_u16() / 100 - 1).min(4)
 }
 
-/// The metrics of a service. Once `max_series` is reached, cells are created only for non-zero values, because a zero would not change any
-/// exported series.
+/// The metrics of a service. Once `max_series` is reached, cells are created only for non-zero
+/// values, because a zero would not change any exported series.
 #[derive(Debug)]
 pub struct ServiceMetrics {
     metrics: Arc<Metrics>,
@@ -296,7 +302,8 @@ impl ServiceMetrics {
             service: service.into(),
             cells: OnceLock::new(),
         };
-        // Otherwise the empty histograms of a few hundred unused services would leave no series for the routes that get requests.
+        // Otherwise the empty histograms of a few hundred unused services would leave no series for
+        // the routes that get requests.
         if metrics.has_room() {
             new.cells();
             metrics.gauge(&HTTP_CLIENT_OPEN_CONNECTIONS, &[&new.service]);
@@ -344,8 +351,8 @@ impl ServiceMetrics {
         self.cells().retries[retry as usize].add(1);
     }
 
-    /// Sets the number of endpoints for each region and state, such as `healthy`. Others become 0. Not for the request path, because it
-    /// looks cells up.
+    /// Sets the number of endpoints for each region and state, such as `healthy`. Others become 0.
+    /// Not for the request path, because it looks cells up.
     pub fn set_endpoints(&self, counts: &BTreeMap<(Arc<str>, &'static str), usize>) {
         let existing = self.metrics.gauges(&UPSTREAM_ENDPOINTS, &self.service);
         for (values, gauge) in existing {
@@ -400,7 +407,8 @@ pub struct LimitMetrics {
 }
 
 impl LimitMetrics {
-    /// Creates the metrics of a limit. `basis` is the label value that says where the limit is counted: `local_only`, `cluster` or `redis`.
+    /// Creates the metrics of a limit. `basis` is the label value that says where the limit is
+    /// counted: `local_only`, `cluster` or `redis`.
     pub fn new(metrics: &Arc<Metrics>, limit: &str, basis: &str) -> Self {
         let decisions = |result| metrics.counter(&RATELIMIT_DECISIONS, &[limit, result, basis]);
         Self {
@@ -413,8 +421,8 @@ impl LimitMetrics {
     }
 }
 
-/// The authentication results whose series exist from the start for each provider. Those of other results are created when they first
-/// occur.
+/// The authentication results whose series exist from the start for each provider. Those of other
+/// results are created when they first occur.
 const RESULTS: [&str; 8] = [
     "granted",
     "nothing_shown",
@@ -536,7 +544,8 @@ impl NodeMetrics {
         self.metrics.set_info(&CONFIG_INFO, &[version, hash]);
     }
 
-    /// Sets the number of waiting messages for a class of actors, and the fill level of the fullest mailbox.
+    /// Sets the number of waiting messages for a class of actors, and the fill level of the fullest
+    /// mailbox.
     pub fn set_mailboxes(&self, class: &'static str, depth: u64, fill: f64) {
         self.metrics
             .gauge(&ACTOR_MAILBOX_DEPTH, &[class])
@@ -560,8 +569,9 @@ impl NodeMetrics {
     }
 }
 
-/// A lock-free cache of up to `N` counters, for a key with few different values. Once it is full, the counters of further keys are looked
-/// up on each use, which is slower but gives the same counts.
+/// A lock-free cache of up to `N` counters, for a key with few different values. Once it is full,
+/// the counters of further keys are looked up on each use, which is slower but gives the same
+/// counts.
 #[derive(Debug)]
 struct CounterSlots<K, const N: usize>([OnceLock<(K, Counter)>; N]);
 
@@ -574,7 +584,8 @@ impl<K, const N: usize> Default for CounterSlots<K, N> {
 impl<K: Copy + PartialEq, const N: usize> CounterSlots<K, N> {
     fn add(&self, key: K, find: impl Fn() -> Counter) {
         for slot in &self.0 {
-            // Another thread may have taken the empty slot for another key. Then the search goes on.
+            // Another thread may have taken the empty slot for another key. Then the search goes
+            // on.
             let (taken_for, counter) = slot.get_or_init(|| (key, find()));
             if *taken_for == key {
                 return counter.add(1);

@@ -37,7 +37,8 @@ pub enum ConnectionEnd {
     Flood,
     /// The caller disconnected during a request, or the network failed.
     Broken,
-    /// The node was short of memory, and closed the connection because it held memory while waiting for its caller.
+    /// The node was short of memory, and closed the connection because it held memory while waiting
+    /// for its caller.
     Memory,
 }
 

@@ -52,7 +52,8 @@ impl ProcessMetrics {
     }
 }
 
-/// The gauges of the node's own overload protection: memory, worker delay, and how much it refuses because of each.
+/// The gauges of the node's own overload protection: memory, worker delay, and how much it refuses
+/// because of each.
 #[derive(Clone, Debug)]
 pub struct PressureMetrics {
     pub memory_used: Gauge,
@@ -78,7 +79,8 @@ impl PressureMetrics {
     }
 }
 
-/// Returns the resident memory in bytes, from the line `VmRSS: 12345 kB`. `statm` has it in pages, whose size varies.
+/// Returns the resident memory in bytes, from the line `VmRSS: 12345 kB`. `statm` has it in pages,
+/// whose size varies.
 fn resident(status: &[u8]) -> Option<u64> {
     let line = std::str::from_utf8(status)
         .ok()?
@@ -87,8 +89,9 @@ fn resident(status: &[u8]) -> Option<u64> {
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
 }
 
-/// Returns the sum of user and system CPU time in nanoseconds, from `/proc/self/stat`. On all Linux architectures that Rust's standard
-/// library supports, the kernel counts hundredths of a second. The name of the program, in parentheses, may contain spaces and parentheses.
+/// Returns the sum of user and system CPU time in nanoseconds, from `/proc/self/stat`. On all Linux
+/// architectures that Rust's standard library supports, the kernel counts hundredths of a second.
+/// The name of the program, in parentheses, may contain spaces and parentheses.
 fn cpu(stat: &[u8]) -> Option<u64> {
     const TICK: u64 = 10_000_000;
     let name_end = stat.iter().rposition(|byte| *byte == b')')?;

@@ -9,7 +9,8 @@ struct ParsedSample {
     value: f64,
 }
 
-/// Parses the text format strictly: every line is a comment or a sample, and every sample comes after its `# TYPE`.
+/// Parses the text format strictly: every line is a comment or a sample, and every sample comes
+/// after its `# TYPE`.
 fn parse(page: &str) -> Vec<ParsedSample> {
     assert!(page.ends_with('\n'));
     let mut samples = Vec::new();

@@ -1,5 +1,5 @@
-//! Writes the attributes of spans and log records, following OpenTelemetry's semantic conventions. Attributes that are specific to shoal
-//! have the prefix `shoal.`.
+//! Writes the attributes of spans and log records, following OpenTelemetry's semantic conventions.
+//! Attributes that are specific to shoal have the prefix `shoal.`.
 
 use super::protobuf::{AttributeValue, attribute, attribute_with, message, value};
 use crate::telemetry::access_log::FIELD_MAX;
@@ -87,7 +87,8 @@ pub(super) fn limited(text: &str) -> &str {
     &text[..end.unwrap_or_default()]
 }
 
-/// Returns the method if OpenTelemetry's conventions know it. Callers can invent any number of others.
+/// Returns the method if OpenTelemetry's conventions know it. Callers can invent any number of
+/// others.
 pub(super) fn known_method(method: &str) -> Option<&str> {
     let known = [
         "GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH", "QUERY",

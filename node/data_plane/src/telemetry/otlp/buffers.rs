@@ -9,13 +9,16 @@ use std::sync::{
 /// The number of export buffers: enough that threads rarely use the same one at the same time.
 const BUFFERS: usize = 8;
 
-/// The size limit of each buffer of spans or log records, in bytes. Together the buffers hold what a busy node produces in some seconds.
+/// The size limit of each buffer of spans or log records, in bytes. Together the buffers hold what
+/// a busy node produces in some seconds.
 const BUFFER_MAX: usize = 512 << 10;
 
-/// The size limit of a batch of spans or log records, in bytes. An OTLP collector takes 4 MiB over gRPC.
+/// The size limit of a batch of spans or log records, in bytes. An OTLP collector takes 4 MiB over
+/// gRPC.
 const BATCH_MAX: usize = 2 << 20;
 
-/// The size of the buffered spans or log records, in bytes, from which they are exported without further delay.
+/// The size of the buffered spans or log records, in bytes, from which they are exported without
+/// further delay.
 pub(super) const SEND_SIZE: usize = 512 << 10;
 
 #[derive(Debug, Default)]
@@ -32,8 +35,8 @@ pub(crate) struct Batch {
 }
 
 impl ExportBuffers {
-    /// Buffers encoded spans or log records, and returns how many bytes were waiting before. `None` if there is no room, or if all buffers
-    /// are in use at this moment.
+    /// Buffers encoded spans or log records, and returns how many bytes were waiting before. `None`
+    /// if there is no room, or if all buffers are in use at this moment.
     pub(super) fn add(&self, items: &[u8], count: u64, home: usize) -> Option<usize> {
         for offset in 0..BUFFERS {
             let mut buffer = match self.buffers[home.wrapping_add(offset) % BUFFERS].try_lock() {
@@ -51,7 +54,8 @@ impl ExportBuffers {
         None
     }
 
-    /// Takes as many buffered spans or log records as fit into one export request. `None` if nothing is waiting.
+    /// Takes as many buffered spans or log records as fit into one export request. `None` if
+    /// nothing is waiting.
     pub(super) fn take(&self) -> Option<Batch> {
         let mut batch = Batch::default();
         for buffer in &self.buffers {

@@ -35,7 +35,8 @@ impl GrpcStatus {
     pub(crate) const DEADLINE_EXCEEDED: Self = Self(4);
     pub(crate) const UNIMPLEMENTED: Self = Self(12);
 
-    /// Reads the gRPC status from headers or trailers. As in gRPC, a non-numeric value is an unknown error.
+    /// Reads the gRPC status from headers or trailers. As in gRPC, a non-numeric value is an
+    /// unknown error.
     pub(crate) fn of(fields: &HeaderMap) -> Option<Self> {
         fields
             .get("grpc-status")
@@ -52,8 +53,8 @@ impl GrpcStatus {
         STATUSES.get(self.0 as usize).copied().unwrap_or("UNKNOWN")
     }
 
-    /// Returns the failure that this status counts as for the endpoint, if any. Not all server errors count, because any caller can provoke
-    /// `UNIMPLEMENTED` and `DEADLINE_EXCEEDED`.
+    /// Returns the failure that this status counts as for the endpoint, if any. Not all server
+    /// errors count, because any caller can provoke `UNIMPLEMENTED` and `DEADLINE_EXCEEDED`.
     pub(crate) fn failure(self) -> Option<GrpcFailure> {
         GrpcFailure::of_name(self.name())
     }
@@ -75,7 +76,8 @@ impl GrpcStatus {
 #[derive(Clone, Copy)]
 pub(crate) struct GrpcCall<'a> {
     pub(crate) path: &'a str,
-    /// Whether the gRPC service defines the called method, as far as shoal can know. Callers can invent any number of other method names.
+    /// Whether the gRPC service defines the called method, as far as shoal can know. Callers can
+    /// invent any number of other method names.
     pub(crate) is_known: bool,
     /// The call's gRPC status. `None` if there was no response, or if it broke off.
     pub(crate) status: Option<GrpcStatus>,
@@ -99,14 +101,16 @@ impl<'a> GrpcCall<'a> {
         attributes.text("rpc.status_code", self.status.map(GrpcStatus::name));
     }
 
-    /// Returns the name of the gRPC status if it is an error for a server span, that is, if the server is to blame.
+    /// Returns the name of the gRPC status if it is an error for a server span, that is, if the
+    /// server is to blame.
     pub(super) fn server_error(&self) -> Option<&'static str> {
         self.status
             .filter(|status| status.is_server_error())
             .map(GrpcStatus::name)
     }
 
-    /// Returns the name of the gRPC status if it is an error for a client span, which is any status but `OK`.
+    /// Returns the name of the gRPC status if it is an error for a client span, which is any status
+    /// but `OK`.
     pub(super) fn client_error(&self) -> Option<&'static str> {
         self.status
             .filter(|status| *status != GrpcStatus::OK)

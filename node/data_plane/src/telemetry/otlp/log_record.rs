@@ -1,7 +1,8 @@
 //! Encodes access log lines as OpenTelemetry log records.
 //!
-//! A record has the same fields as the line, redacted in the same way. A field gets its name from OpenTelemetry's conventions if they
-//! define one. Other fields keep their access log name, with the prefix `shoal.`.
+//! A record has the same fields as the line, redacted in the same way. A field gets its name from
+//! OpenTelemetry's conventions if they define one. Other fields keep their access log name, with
+//! the prefix `shoal.`.
 
 use super::{
     ITEMS,
@@ -108,7 +109,8 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
     });
 }
 
-/// Appends a configured log field as an attribute. Numbers stay numbers; lists and objects become their JSON.
+/// Appends a configured log field as an attribute. Numbers stay numbers; lists and objects become
+/// their JSON.
 pub(super) fn chosen_attribute(name: &str, value: &FieldValue<'_>, to: &mut Attributes<'_>) {
     let text = String::from_utf8_lossy(value.bytes());
     match (value, text.parse::<u64>(), text.parse::<f64>()) {
@@ -176,7 +178,8 @@ fn record(
     });
 }
 
-/// Appends the attribute `shoal.attempts`, or nothing if there are no attempts, as in the access log.
+/// Appends the attribute `shoal.attempts`, or nothing if there are no attempts, as in the access
+/// log.
 fn attempts(attempts: &[AttemptRecord], to: &mut Attributes<'_>) {
     if attempts.is_empty() {
         return;

@@ -1,5 +1,5 @@
-//! The queue of spans or log records that wait to be exported. A node has one queue for traces and one for logs, and keeps both across
-//! configuration reloads.
+//! The queue of spans or log records that wait to be exported. A node has one queue for traces and
+//! one for logs, and keeps both across configuration reloads.
 
 use crate::telemetry::{
     metrics::Counter,
@@ -37,8 +37,8 @@ impl ExportQueue {
         })
     }
 
-    /// Queues `count` encoded spans or log records for export. `home` selects the buffer to try first: it is any number that is different
-    /// for most threads or requests.
+    /// Queues `count` encoded spans or log records for export. `home` selects the buffer to try
+    /// first: it is any number that is different for most threads or requests.
     pub(crate) fn add(&self, items: &[u8], count: u64, home: usize) {
         let Some(before) = self.buffers.add(items, count, home) else {
             return self.dropped.add(count);
@@ -51,7 +51,8 @@ impl ExportQueue {
         }
     }
 
-    /// Waits until enough spans or log records are queued for an export, or until the first has waited long enough.
+    /// Waits until enough spans or log records are queued for an export, or until the first has
+    /// waited long enough.
     pub(crate) async fn wait_until_due(&self) {
         self.work_available.notified().await;
         // The timeout and enough items are handled alike.

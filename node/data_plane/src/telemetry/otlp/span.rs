@@ -1,7 +1,9 @@
-//! The spans of a request: one for the request itself, one for each attempt at an endpoint, and one for each other call.
+//! The spans of a request: one for the request itself, one for each attempt at an endpoint, and one
+//! for each other call.
 //!
-//! Names and attributes are those of OpenTelemetry's conventions for HTTP and gRPC. No value is longer than 1 KiB. There is no query string
-//! and no header except `User-Agent`, unless the operator has chosen them.
+//! Names and attributes are those of OpenTelemetry's conventions for HTTP and gRPC. No value is
+//! longer than 1 KiB. There is no query string and no header except `User-Agent`, unless the
+//! operator has chosen them.
 
 use super::{
     ITEMS,
@@ -31,8 +33,8 @@ const CLIENT: u64 = 3;
 const PRODUCER: u64 = 4;
 const ERROR: u64 = 2;
 
-/// Bits of `Span.flags`. `SAMPLED` means that the trace is recorded, `IS_REMOTE` that the parent span is remote, and `HAS_IS_REMOTE` that
-/// the `IS_REMOTE` bit is valid.
+/// Bits of `Span.flags`. `SAMPLED` means that the trace is recorded, `IS_REMOTE` that the parent
+/// span is remote, and `HAS_IS_REMOTE` that the `IS_REMOTE` bit is valid.
 const SAMPLED: u32 = 1;
 const HAS_IS_REMOTE: u32 = 1 << 8;
 const IS_REMOTE: u32 = 1 << 9;
@@ -79,7 +81,8 @@ pub(crate) struct CallSpan {
     /// The name of the provider, processor, service or queue.
     pub(crate) callee: String,
     pub(crate) time: SpanTime,
-    /// One word for how it has ended, and whether that is a failure. `None` if the request ended first.
+    /// One word for how it has ended, and whether that is a failure. `None` if the request ended
+    /// first.
     pub(crate) result: Option<(Cow<'static, str>, bool)>,
 }
 

@@ -1,4 +1,5 @@
-//! The counter to which the requests of one subject add their outcomes. Paths and reasons are sampled, so that a flood costs little.
+//! The counter to which the requests of one subject add their outcomes. Paths and reasons are
+//! sampled, so that a flood costs little.
 
 use super::{Outcome, history::Totals};
 use crate::telemetry::sums::Sums;
@@ -19,7 +20,8 @@ const SAMPLES_MAX: u32 = 64;
 /// The most reasons that are kept for one column.
 const REASONS_MAX: usize = 6;
 
-/// The column for refusals at paths unlike those that were served, as of a scanner, and by a caller's own limit.
+/// The column for refusals at paths unlike those that were served, as of a scanner, and by a
+/// caller's own limit.
 /// The others are those of `Outcome`.
 const UNKNOWN_PATH: usize = 3;
 
@@ -30,10 +32,12 @@ pub(crate) struct OutcomeCounter {
     failed_in_a_row: AtomicU64,
     /// The most seconds that an unserved request of this step has taken.
     longest_wait: AtomicU64,
-    /// A Bloom filter of the first segments and extensions of the paths that were served. Once it is full, all paths count as known.
+    /// A Bloom filter of the first segments and extensions of the paths that were served. Once it
+    /// is full, all paths count as known.
     paths: [AtomicU64; 8],
     reasons: Mutex<Option<Box<Reasons>>>,
-    /// The route of which this is a version or an operation. It gets the successes too, because it refuses callers before that is known.
+    /// The route of which this is a version or an operation. It gets the successes too, because it
+    /// refuses callers before that is known.
     outer: Option<Arc<Self>>,
 }
 
@@ -170,7 +174,8 @@ impl OutcomeCounter {
             .collect()
     }
 
-    /// Allows new samples. The weights of reasons are halved in each step with refusals or failures, so that the recent ones lead.
+    /// Allows new samples. The weights of reasons are halved in each step with refusals or
+    /// failures, so that the recent ones lead.
     pub(super) fn begin_step(&self) {
         self.longest_wait.store(0, Relaxed);
         let taken = self
@@ -232,7 +237,8 @@ impl OutcomeCounter {
     }
 }
 
-/// Hashes the first segment and the extension of a path. Final digits are left out, because ids differ between requests.
+/// Hashes the first segment and the extension of a path. Final digits are left out, because ids
+/// differ between requests.
 fn path_hash(path: &str) -> u64 {
     let segment = path.split('/').nth(1).unwrap_or_default();
     let extension = path

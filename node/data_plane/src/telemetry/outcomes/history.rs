@@ -1,4 +1,5 @@
-//! The past of one subject: its usual rates, its last 30 seconds, its last hour, and whether its successes have stopped.
+//! The past of one subject: its usual rates, its last 30 seconds, its last hour, and whether its
+//! successes have stopped.
 
 use super::verdict;
 use api::outcomes::{Interruption, OutcomeCounts, SubjectOutcomes};
@@ -13,18 +14,22 @@ const STEP: Duration = Duration::from_secs(4);
 const RECENT: Duration = Duration::from_secs(30);
 pub(super) const MINUTES: usize = 60;
 
-/// The usual rates are those of about this many seconds, or of the last `USUAL_SUCCESSES` if these took longer.
+/// The usual rates are those of about this many seconds, or of the last `USUAL_SUCCESSES` if these
+/// took longer.
 const USUAL_SECONDS: f64 = 120.0;
 const USUAL_SUCCESSES: f64 = 30.0;
 
-/// Successes have stopped below this share of their usual rate. Some remain in most outages, such as of cached tokens.
+/// Successes have stopped below this share of their usual rate. Some remain in most outages, such
+/// as of cached tokens.
 const REMAINING_SHARE: f64 = 0.1;
 
-/// The usual callers have left after a pause of this many seconds, and of this many usual intervals. Later refusals may be anybody's.
+/// The usual callers have left after a pause of this many seconds, and of this many usual
+/// intervals. Later refusals may be anybody's.
 const PAUSE_SECONDS: f64 = 12.0;
 const PAUSE_INTERVALS: f64 = 6.0;
 
-/// A silence of this length is unusual if `MISSED_MIN` requests used to be served in its first part.
+/// A silence of this length is unusual if `MISSED_MIN` requests used to be served in its first
+/// part.
 const SILENCE: Range<Duration> = RECENT..Duration::from_secs(15 * 60);
 const MISSED_MIN: f64 = 60.0;
 
@@ -40,7 +45,8 @@ pub(super) struct History {
     step: (Instant, Totals),
     /// The end of each recent step with requests, and the totals at its beginning.
     recent: VecDeque<(Instant, Totals)>,
-    /// The minutes with requests: their number since 1970, and the served, refused and failed requests.
+    /// The minutes with requests: their number since 1970, and the served, refused and failed
+    /// requests.
     minutes: VecDeque<[u32; 4]>,
     usual: Usual,
     interruption: Option<Interruption>,
@@ -56,7 +62,8 @@ pub(super) struct History {
 struct Usual {
     served: f64,
     unserved: f64,
-    /// Those of the last step. They count only after the next one, because an outage may have begun in it.
+    /// Those of the last step. They count only after the next one, because an outage may have begun
+    /// in it.
     last_unserved: u64,
     seconds: f64,
 }
@@ -217,7 +224,8 @@ impl History {
         }
     }
 
-    /// Returns the minutes of the last hour that had requests, each with how many minutes ago it was.
+    /// Returns the minutes of the last hour that had requests, each with how many minutes ago it
+    /// was.
     pub(super) fn minutes(&self, current: u64) -> impl Iterator<Item = (usize, OutcomeCounts)> {
         self.minutes.iter().filter_map(move |numbers| {
             let [minute, served, refused, failed] = numbers.map(u64::from);
@@ -273,7 +281,8 @@ impl History {
             .filter(|time| was_steady && SILENCE.contains(time))
     }
 
-    /// Returns the time since the last request, if so many are missing that refusals in their place would be an outage.
+    /// Returns the time since the last request, if so many are missing that refusals in their place
+    /// would be an outage.
     pub(super) fn lost_callers(&self, now: Instant) -> Option<Duration> {
         let silence = now.saturating_duration_since(self.last_request);
         let (seconds, served_before) = (silence.as_secs_f64(), self.usual.served);
@@ -306,7 +315,8 @@ impl History {
 mod tests {
     use super::*;
 
-    /// Each phase is a number of steps of five seconds, with the served and the refused requests in each of them.
+    /// Each phase is a number of steps of five seconds, with the served and the refused requests in
+    /// each of them.
     fn after(phases: &[(u32, u64, u64)]) -> SubjectOutcomes {
         let (mut now, mut totals) = (Instant::now(), Totals::default());
         let mut history = History::new(now);

@@ -1,12 +1,14 @@
 //! Judges the outcomes of one subject, at one node or summed over several.
 //!
-//! Failures are a problem by their share. Refusals are one only if they have taken the place of successes, because anybody can cause them.
+//! Failures are a problem by their share. Refusals are one only if they have taken the place of
+//! successes, because anybody can cause them.
 
 use crate::telemetry::problems::ProblemKind;
 use api::outcomes::{Interruption, OutcomeCounts, SubjectKind, SubjectOutcomes};
 use std::collections::BTreeMap;
 
-/// This many failures are a problem if they come in a row, or are one in `FAILED_ONE_IN` of the recent requests.
+/// This many failures are a problem if they come in a row, or are one in `FAILED_ONE_IN` of the
+/// recent requests.
 const FAILURES_MIN: u64 = 5;
 const FAILED_ONE_IN: u64 = 20;
 
@@ -14,11 +16,13 @@ const FAILED_ONE_IN: u64 = 20;
 const REFUSALS_MIN: u64 = 10;
 const REFUSED_ONE_IN: u64 = 5;
 
-/// An interruption is an outage after this many seconds and this many missed successes, if as many were seen before it.
+/// An interruption is an outage after this many seconds and this many missed successes, if as many
+/// were seen before it.
 const OUTAGE_SECONDS: f64 = 18.0;
 const SUCCESSES_MIN: f64 = 8.0;
 
-/// The factor by which refusals have to exceed their usual rate. Otherwise the successful callers have merely left.
+/// The factor by which refusals have to exceed their usual rate. Otherwise the successful callers
+/// have merely left.
 const REFUSALS_GROWTH: f64 = 1.5;
 
 pub(super) fn has_failing_share(counts: OutcomeCounts) -> bool {
@@ -32,7 +36,8 @@ pub(super) fn is_outage(it: &Interruption) -> bool {
         && it.unserved as f64 >= SUCCESSES_MIN + REFUSALS_GROWTH * it.usually_unserved
 }
 
-/// Whether a listener has no route for paths like those that it has served. They may be a small share of its requests.
+/// Whether a listener has no route for paths like those that it has served. They may be a small
+/// share of its requests.
 pub fn has_lost_paths(it: &SubjectOutcomes) -> bool {
     it.kind == SubjectKind::Listener && it.refused_at_known_paths >= REFUSALS_MIN
 }

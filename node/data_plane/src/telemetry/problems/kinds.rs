@@ -1,11 +1,13 @@
-//! Every kind of problem, with its severity, its title and the command that tells more. docs/reference/problems.md says when each is raised.
+//! Every kind of problem, with its severity, its title and the command that tells more.
+//! docs/reference/problems.md says when each is raised.
 
 use api::{outcomes::SubjectKind, problems::Severity};
 use std::time::Duration;
 use strum::VariantArray;
 
 pub struct KindFacts {
-    /// The problem's name in the admin API and in `shoal_problems`. A released name does not change.
+    /// The problem's name in the admin API and in `shoal_problems`. A released name does not
+    /// change.
     pub name: &'static str,
     pub severity: Severity,
     /// How long a new problem is not shown, because it also happens for a moment when all is well.
@@ -18,7 +20,8 @@ pub struct KindFacts {
 
 macro_rules! kinds {
     ($($kind:ident $name:literal $severity:ident $delay:literal $title:literal $next:literal;)*) => {
-        /// The kinds of problems, in the order in which they are shown: causes before their effects.
+        /// The kinds of problems, in the order in which they are shown: causes before their
+        /// effects.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
         pub enum ProblemKind {
             $($kind,)*

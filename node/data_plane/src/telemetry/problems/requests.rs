@@ -1,4 +1,5 @@
-//! Counts failed, slow and refused requests by subject, such as a route, a limit or a host. Other requests are not counted.
+//! Counts failed, slow and refused requests by subject, such as a route, a limit or a host. Other
+//! requests are not counted.
 
 use cluster::lock;
 use std::{
@@ -7,13 +8,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The length of the time buckets in which failed, slow and refused requests are counted. A recent count covers one to two buckets.
+/// The length of the time buckets in which failed, slow and refused requests are counted. A recent
+/// count covers one to two buckets.
 const STEP: Duration = Duration::from_secs(15);
 
-/// How long the count of failed, slow or refused requests for a route, host or other subject is kept after the last such request.
+/// How long the count of failed, slow or refused requests for a route, host or other subject is
+/// kept after the last such request.
 const KEPT: Duration = Duration::from_secs(5 * 60);
 
-/// The most subjects, such as routes, for which one kind of failure or refusal is counted. Callers choose some of them, such as hosts.
+/// The most subjects, such as routes, for which one kind of failure or refusal is counted. Callers
+/// choose some of them, such as hosts.
 const SUBJECTS_MAX: usize = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -44,7 +48,8 @@ pub struct RequestTallies(Mutex<BTreeMap<Symptom, BTreeMap<String, Tally>>>);
 
 #[derive(Clone, Debug)]
 pub struct Tally {
-    /// The number of failed, slow or refused requests for this route, host or other subject since its count last expired.
+    /// The number of failed, slow or refused requests for this route, host or other subject since
+    /// its count last expired.
     pub total: u64,
     pub last: Instant,
     /// Why one of the requests counted in the last seconds has failed, was slow or was refused.
@@ -95,7 +100,8 @@ impl RequestTallies {
         tally.last = now;
     }
 
-    /// Returns the counts of failed, slow and refused requests by symptom and subject (such as a route), and forgets the expired ones.
+    /// Returns the counts of failed, slow and refused requests by symptom and subject (such as a
+    /// route), and forgets the expired ones.
     pub fn all(&self, now: Instant) -> Vec<(Symptom, String, Tally)> {
         let mut all = Vec::new();
         for (symptom, subjects) in lock(&self.0).iter_mut() {

@@ -1,6 +1,8 @@
-//! The stored form of a sampled request. It has enough data to replay routing, authentication and limits, and contains no secrets.
+//! The stored form of a sampled request. It has enough data to replay routing, authentication and
+//! limits, and contains no secrets.
 //!
-//! All values are copied, because the buffer of the request head also holds the credential and the beginning of the body.
+//! All values are copied, because the buffer of the request head also holds the credential and the
+//! beginning of the body.
 
 use super::BodyShape;
 use crate::protocol::caller_address::ConnectionFacts;
@@ -19,7 +21,8 @@ use std::{
     time::Instant,
 };
 
-/// The placeholder for a query value that the request sample does not keep. It is not UTF-8, so it meets no condition on a value.
+/// The placeholder for a query value that the request sample does not keep. It is not UTF-8, so it
+/// meets no condition on a value.
 pub(crate) const HIDDEN_PARAMETER: &str = "%FF";
 
 /// What an allocation or an entry of a map takes beside its content, in bytes.
@@ -30,7 +33,8 @@ pub struct SampledRequest {
     pub at: Instant,
     /// The number of real requests that this sampled request represents.
     pub weight: u32,
-    /// The random number that chooses the service of a traffic `split`. It is kept so that it is the same under every configuration.
+    /// The random number that chooses the service of a traffic `split`. It is kept so that it is
+    /// the same under every configuration.
     pub chance: u64,
     pub listener: ListenerName,
     pub connection: ConnectionFacts,
@@ -41,17 +45,20 @@ pub struct SampledRequest {
     pub headers: KeptHeaders,
     /// The declared length of the body. `None` if its length is unknown.
     pub declared_length: Option<u64>,
-    /// The structure and types of the sampled request's body, without values. Set once the whole body has come, if a schema could apply to
-    /// it and it is not too large.
+    /// The structure and types of the sampled request's body, without values. Set once the whole
+    /// body has come, if a schema could apply to it and it is not too large.
     pub shape: OnceLock<BodyShape>,
-    /// The configuration revision that has refused the sampled request's parameters or body, if any.
+    /// The configuration revision that has refused the sampled request's parameters or body, if
+    /// any.
     pub refused_in: OnceLock<Revision>,
     pub hidden_matches: Vec<HiddenMatch>,
-    /// What each authentication provider has said about the sampled request's credentials, also those that its route does not use.
+    /// What each authentication provider has said about the sampled request's credentials, also
+    /// those that its route does not use.
     pub answers: Vec<(Arc<AuthProvider>, ProviderAnswer)>,
 }
 
-/// What an authentication provider says about the credential of a request, before the access rules of any route are applied.
+/// What an authentication provider says about the credential of a request, before the access rules
+/// of any route are applied.
 #[derive(Clone, Debug)]
 pub enum ProviderAnswer {
     Accepted(Arc<Identity>),
@@ -62,25 +69,29 @@ pub enum ProviderAnswer {
     TokenRefused(TokenRefusal),
     PasswordRefused,
     ForeignOrigin,
-    /// The authentication provider could not decide without waiting, for example for an external service.
+    /// The authentication provider could not decide without waiting, for example for an external
+    /// service.
     Unknown,
 }
 
-/// Whether a sampled request has met a route's match conditions on headers and query parameters, one of which reads a value that the sample
-/// does not keep.
+/// Whether a sampled request has met a route's match conditions on headers and query parameters,
+/// one of which reads a value that the sample does not keep.
 #[derive(Clone, Copy, Debug)]
 pub struct HiddenMatch {
-    /// The hash of the route's match conditions on headers and query parameters, from [`HiddenMatch::fingerprint`].
+    /// The hash of the route's match conditions on headers and query parameters, from
+    /// [`HiddenMatch::fingerprint`].
     pub conditions: u64,
     pub is_met: bool,
 }
 
-/// The headers of a sampled request: a line `name:value` for each, or only its name if the value is not kept.
+/// The headers of a sampled request: a line `name:value` for each, or only its name if the value is
+/// not kept.
 #[derive(Default)]
 pub struct KeptHeaders(Vec<u8>);
 
 impl SampledRequest {
-    /// Estimates the sampled request's memory in bytes. An identity counts in full, although requests may share it.
+    /// Estimates the sampled request's memory in bytes. An identity counts in full, although
+    /// requests may share it.
     pub(super) fn size(&self) -> usize {
         let answer = |(_, answer): &(_, ProviderAnswer)| match answer {
             ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => {
@@ -100,7 +111,8 @@ impl SampledRequest {
             + lists
     }
 
-    /// Returns the caller's identity from the first authentication provider that has recognised its credential.
+    /// Returns the caller's identity from the first authentication provider that has recognised its
+    /// credential.
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.answers.iter().find_map(|(_, answer)| match answer {
             ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => {
@@ -148,7 +160,8 @@ fn value_size(value: &Value) -> usize {
 }
 
 impl HiddenMatch {
-    /// Hashes a route's conditions on headers and parameters. Routes with the same conditions get the same hash.
+    /// Hashes a route's conditions on headers and parameters. Routes with the same conditions get
+    /// the same hash.
     pub fn fingerprint(matcher: &RouteMatcher) -> u64 {
         let headers = matcher
             .headers

@@ -1,5 +1,5 @@
-//! The shape of a sampled request's body: its structure and types, without any values. Field names are kept as hashes, which are matched
-//! against the field names of a schema.
+//! The shape of a sampled request's body: its structure and types, without any values. Field names
+//! are kept as hashes, which are matched against the field names of a schema.
 
 use cluster::stable_hash;
 
@@ -14,7 +14,8 @@ pub enum Shape {
     List(Box<[Shape]>),
     /// An object, with the shapes of its fields in the order of their name hashes.
     Object(Box<[(FieldHash, Shape)]>),
-    /// The value of a field in a form body. Its type is unknown, because that depends on its text, which the request sample does not keep.
+    /// The value of a field in a form body. Its type is unknown, because that depends on its text,
+    /// which the request sample does not keep.
     Any,
 }
 

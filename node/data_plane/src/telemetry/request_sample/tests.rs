@@ -20,7 +20,8 @@ impl Traffic {
         }
     }
 
-    /// Offers `count` requests for a route to the sample. The route's id is used as the request target.
+    /// Offers `count` requests for a route to the sample. The route's id is used as the request
+    /// target.
     fn send(&mut self, route: &str, count: u64) {
         let slot = SampleSlot::of_route(route);
         for _ in 0..count {

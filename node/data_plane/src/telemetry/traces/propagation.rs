@@ -1,7 +1,8 @@
-//! Decides which requests are traced, and propagates the span of each upstream attempt to the endpoint in trace headers.
+//! Decides which requests are traced, and propagates the span of each upstream attempt to the
+//! endpoint in trace headers.
 //!
-//! The headers keep the form in which the caller has sent them: `traceparent`, `b3` in one header, or `x-b3-*`. A trace that begins here has a
-//! `traceparent`.
+//! The headers keep the form in which the caller has sent them: `traceparent`, `b3` in one header,
+//! or `x-b3-*`. A trace that begins here has a `traceparent`.
 
 use super::{
     B3, SpanId, TRACEPARENT, Trace, X_B3_SPANID, X_B3_TRACEID, only_value, read_hex, traceparent,
@@ -14,8 +15,8 @@ static X_B3_PARENTSPANID: HeaderName = HeaderName::from_static("x-b3-parentspani
 static X_B3_SAMPLED: HeaderName = HeaderName::from_static("x-b3-sampled");
 static X_B3_FLAGS: HeaderName = HeaderName::from_static("x-b3-flags");
 
-/// The `traceparent` flag that says that the caller records the trace. `RANDOM_ID`, the only other known flag, says that the trace id is
-/// random.
+/// The `traceparent` flag that says that the caller records the trace. `RANDOM_ID`, the only other
+/// known flag, says that the trace id is random.
 const SAMPLED: u8 = 1;
 const RANDOM_ID: u8 = 2;
 
@@ -55,10 +56,12 @@ fn flags(value: &[u8]) -> u8 {
         .map_or(0, |()| flags[0])
 }
 
-/// Whether a request is traced. `asked` is the caller's sampling decision, and `chance` is a random number.
+/// Whether a request is traced. `asked` is the caller's sampling decision, and `chance` is a random
+/// number.
 ///
-/// An untrusted caller cannot raise the sampling rate above `share`, because each traced request adds cost to all services behind shoal. It
-/// cannot choose which requests are sampled either, so the decision does not depend on the trace id.
+/// An untrusted caller cannot raise the sampling rate above `share`, because each traced request
+/// adds cost to all services behind shoal. It cannot choose which requests are sampled either, so
+/// the decision does not depend on the trace id.
 pub(crate) fn is_sampled(asked: Option<bool>, is_trusted: bool, share: Ratio, chance: u64) -> bool {
     match asked {
         Some(asked) if is_trusted || !asked => asked,
@@ -148,8 +151,8 @@ pub(crate) fn write_parent(
     }
 }
 
-/// Replaces the span id `before`, which [`write_parent`] wrote into the trace headers, with that of another attempt. A header that the
-/// route has replaced stays as it is.
+/// Replaces the span id `before`, which [`write_parent`] wrote into the trace headers, with that of
+/// another attempt. A header that the route has replaced stays as it is.
 pub(crate) fn replace_parent(headers: &mut HeaderMap, before: SpanId, attempt: SpanId) {
     let (before, attempt) = (before.text(), attempt.text());
     for name in [&TRACEPARENT, &B3, &X_B3_SPANID] {
@@ -187,7 +190,8 @@ mod tests {
             .collect()
     }
 
-    /// Returns the headers, by name, that an endpoint receives for a request with these trace headers.
+    /// Returns the headers, by name, that an endpoint receives for a request with these trace
+    /// headers.
     fn forwarded(fields: &[(&'static str, &str)], is_sampled: bool) -> Vec<String> {
         let mut headers = headers(fields);
         let trace = Trace::of(&headers, 0xa1, [0xa2, 0xa3]);

@@ -1,6 +1,7 @@
 //! The system's resolver configuration: the hosts file, the DNS servers and the search list.
 //!
-//! It is read for every query, as the C library does, because both files change when the machine moves to another network.
+//! It is read for every query, as the C library does, because both files change when the machine
+//! moves to another network.
 
 use cluster::{
     Disk,
@@ -22,7 +23,8 @@ const PORT: u16 = 53;
 /// The TTL of addresses from the hosts file, which has none of its own.
 const HOSTS_TTL: Duration = Duration::from_secs(10);
 
-/// The largest `ndots` option of the DNS resolver. This limit and those that follow are from resolv.conf(5).
+/// The largest `ndots` option of the DNS resolver. This limit and those that follow are from
+/// resolv.conf(5).
 const NDOTS_MAX: usize = 15;
 const TIMEOUT_MAX: u64 = 30;
 const ATTEMPTS_MAX: u32 = 5;
@@ -64,7 +66,8 @@ impl ResolverConfig {
         )
     }
 
-    /// Parses the files and ignores unknown lines and options. `interface` returns the index of a network interface.
+    /// Parses the files and ignores unknown lines and options. `interface` returns the index of a
+    /// network interface.
     pub(super) fn parse(
         resolv_conf: &str,
         hosts: String,
@@ -125,9 +128,10 @@ impl ResolverConfig {
         }
     }
 
-    /// Answers a query without a server, if possible. A name in the hosts file has the addresses listed there and no others. `localhost`,
-    /// `invalid` and names below them are never sent to a server (RFC 6761). Many hosts files list only the IPv4 address of `localhost`;
-    /// the missing one is added.
+    /// Answers a query without a server, if possible. A name in the hosts file has the addresses
+    /// listed there and no others. `localhost`, `invalid` and names below them are never sent to a
+    /// server (RFC 6761). Many hosts files list only the IPv4 address of `localhost`; the missing
+    /// one is added.
     pub(super) fn local_answer(&self, question: &DnsQuery) -> Option<DnsResponse> {
         let name = question.name.strip_suffix('.').unwrap_or(&question.name);
         let mut addresses = self.addresses_in_hosts(name);
@@ -201,7 +205,8 @@ impl ResolverConfig {
     }
 }
 
-/// Parses a server's address. A link-local one names the interface or its index, as in `fe80::1%eth0`.
+/// Parses a server's address. A link-local one names the interface or its index, as in
+/// `fe80::1%eth0`.
 fn server(word: &str, interface: &dyn Fn(&str) -> Option<u32>) -> Option<SocketAddr> {
     let Some((ip, scope)) = word.split_once('%') else {
         return Some(SocketAddr::new(word.parse().ok()?, PORT));

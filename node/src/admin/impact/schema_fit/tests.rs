@@ -1,8 +1,8 @@
 use super::*;
 use serde_json::json;
 
-/// Checks a body that passes the schema `before` against the schema `after`. Returns the violations, or else the new rules that cannot be
-/// decided.
+/// Checks a body that passes the schema `before` against the schema `after`. Returns the
+/// violations, or else the new rules that cannot be decided.
 fn judged(before: &Value, after: &Value, body: &Value) -> String {
     let shape = of_json(body, 7);
     let [before, after] =

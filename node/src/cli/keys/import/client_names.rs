@@ -1,7 +1,8 @@
-//! Maps each owner name in an imported file to a client. Each name gets its own client, and the same one at every import.
+//! Maps each owner name in an imported file to a client. Each name gets its own client, and the
+//! same one at every import.
 //!
-//! Client names are used in headers and paths, so unsuitable characters become `-`. If the result is empty or belongs to another client, a
-//! hash of the original name is appended.
+//! Client names are used in headers and paths, so unsuitable characters become `-`. If the result
+//! is empty or belongs to another client, a hash of the original name is appended.
 
 use super::row::KeyRow;
 use api::clients::import::ClientState;
@@ -12,8 +13,8 @@ use std::collections::BTreeMap;
 const NAME_MAX: usize = 64;
 const NOTE_MAX: usize = 1_000;
 
-/// The length in bytes of the hash that makes an imported client's name unique. It is long enough that callers that choose their own names
-/// cannot find a collision with another's.
+/// The length in bytes of the hash that makes an imported client's name unique. It is long enough
+/// that callers that choose their own names cannot find a collision with another's.
 const HASH_BYTES: usize = 8;
 
 /// The name of a client in an imported file.
@@ -21,17 +22,20 @@ const HASH_BYTES: usize = 8;
 pub(super) struct SourceName {
     /// The client's name as the imported file has it, as one line that fits into the client's note.
     pub(super) written: String,
-    /// The client name with a hash of the imported name, so that no other name in the imported file maps to it.
+    /// The client name with a hash of the imported name, so that no other name in the imported file
+    /// maps to it.
     pub(super) hashed: String,
 }
 
-/// What the node knows of an API key that is being imported, and of the client that the file assigns it to.
+/// What the node knows of an API key that is being imported, and of the client that the file
+/// assigns it to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownClient {
     /// The client that owns this API key now, before the import.
     pub(super) holder: Option<String>,
     pub(super) state: ClientState,
-    /// The client's original name in the file that it was imported from, or else its note, in which earlier releases kept that name.
+    /// The client's original name in the file that it was imported from, or else its note, in which
+    /// earlier releases kept that name.
     pub(super) source_name: Option<String>,
 }
 
@@ -40,7 +44,8 @@ impl SourceName {
         Self::hashing(name, name.as_bytes())
     }
 
-    /// Names a Kong consumer that has only a `custom_id`, which may equal the `username` of another consumer.
+    /// Names a Kong consumer that has only a `custom_id`, which may equal the `username` of another
+    /// consumer.
     pub(super) fn of_custom_id(id: &str) -> Self {
         // No text has this byte.
         Self::hashing(id, &[&[0xff], id.as_bytes()].concat())
@@ -71,7 +76,8 @@ impl SourceName {
         }
     }
 
-    /// Returns the client name to use unless it is taken: the imported name with `-` for invalid characters, or else the hashed name.
+    /// Returns the client name to use unless it is taken: the imported name with `-` for invalid
+    /// characters, or else the hashed name.
     pub(super) fn preferred(&self) -> String {
         let plain = |letter: char| {
             if letter.is_ascii_alphanumeric() || "-_.~".contains(letter) {
@@ -92,14 +98,16 @@ impl SourceName {
 /// A name in the imported file that competes with others for the same client name.
 struct Claim<'a> {
     name: &'a SourceName,
-    /// Whether an API key of this owner in the imported file already belongs to the client with the preferred name, which has no hash
-    /// appended. `holds_hashed` says the same for the client whose name has one.
+    /// Whether an API key of this owner in the imported file already belongs to the client with the
+    /// preferred name, which has no hash appended. `holds_hashed` says the same for the client
+    /// whose name has one.
     holds_preferred: bool,
     holds_hashed: bool,
 }
 
-/// Resolves collisions of client names in an API key import: a row whose preferred name is taken gets the name with a hash appended.
-/// `known` has an entry for each row. Returns whether any row changed.
+/// Resolves collisions of client names in an API key import: a row whose preferred name is taken
+/// gets the name with a hash appended. `known` has an entry for each row. Returns whether any row
+/// changed.
 pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
     let mut wanted = BTreeMap::<&str, (&KnownClient, BTreeMap<&str, Claim<'_>>)>::new();
     for (row, known) in rows.iter().zip(known) {
@@ -133,7 +141,8 @@ pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
     has_changed
 }
 
-/// Decides which of the competing owner names in an imported API key file, if any, gets the client named `client`.
+/// Decides which of the competing owner names in an imported API key file, if any, gets the client
+/// named `client`.
 fn owner<'a>(
     client: &str,
     known: &KnownClient,
@@ -156,7 +165,8 @@ fn owner<'a>(
     match known.state {
         // On a command line, such a name would be taken for an option.
         ClientState::New => best(&|claim| claim.name.written == client || !client.starts_with('-')),
-        // Its name in the file is forgotten. Another client for it would let in again what an operator has shut out.
+        // Its name in the file is forgotten. Another client for it would let in again what an
+        // operator has shut out.
         ClientState::Revoked => best(&|_| true),
         ClientState::Known => match made_for {
             Some(name) => best(&|claim| claim.name.written == name)

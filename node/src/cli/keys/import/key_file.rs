@@ -26,8 +26,9 @@ pub(super) struct KeyFile {
 const KEY_MIN: usize = 16;
 
 impl KeyFile {
-    /// Parses a file of API keys in any supported format. `written` is the file's modification time since 1970, from which remaining
-    /// lifetimes of keys count. `Err` says why no part of the file can be read.
+    /// Parses a file of API keys in any supported format. `written` is the file's modification time
+    /// since 1970, from which remaining lifetimes of keys count. `Err` says why no part of the file
+    /// can be read.
     pub(super) fn read(content: &[u8], written: Duration) -> Result<Self, String> {
         let text = decode(content)?.replace("\r\n", "\n").replace('\r', "\n");
         let begin = text.trim_start();
@@ -45,8 +46,8 @@ impl KeyFile {
         Ok(file)
     }
 
-    /// Records errors for API keys that occur twice in the imported file and for clients that it gives two different ids, and a warning for
-    /// keys that are short enough to be guessed.
+    /// Records errors for API keys that occur twice in the imported file and for clients that it
+    /// gives two different ids, and a warning for keys that are short enough to be guessed.
     fn compare_rows(&mut self) {
         let (mut keys, mut clients) = (
             BTreeMap::<&str, &KeyRow>::new(),
@@ -91,8 +92,9 @@ impl KeyFile {
         }
     }
 
-    /// Adds warnings that name the clients whose API keys are imported disabled. Records an error if no row has a known value in a column
-    /// about the keys' state, because that column is probably about something else.
+    /// Adds warnings that name the clients whose API keys are imported disabled. Records an error
+    /// if no row has a known value in a column about the keys' state, because that column is
+    /// probably about something else.
     fn name_disabled_keys(&mut self) {
         if let Some(first) = self.rows.first()
             && first.unclear_column.is_some()
@@ -126,7 +128,8 @@ impl KeyFile {
     }
 }
 
-/// Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark, as Excel's "Unicode text" does.
+/// Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark, as Excel's "Unicode text"
+/// does.
 fn decode(content: &[u8]) -> Result<String, String> {
     let utf16 = |content: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = content
@@ -160,7 +163,8 @@ fn decode(content: &[u8]) -> Result<String, String> {
     }
 }
 
-/// Parses API keys from one JSON document, or from several concatenated ones, as several calls of `curl` write them.
+/// Parses API keys from one JSON document, or from several concatenated ones, as several calls of
+/// `curl` write them.
 fn read_json(text: &str, written: Duration) -> Result<KeyFile, String> {
     let documents = Deserializer::from_str(text)
         .into_iter::<Value>()
@@ -266,8 +270,8 @@ fn cells<'a>(place: &str, members: &'a Map<String, Value>) -> Result<Vec<Cell<'a
 mod tests {
     use super::*;
 
-    /// Parses a key file, and formats each row's position, client, `ref`, scopes and plan, and then the problems and why the file seems cut
-    /// off.
+    /// Parses a key file, and formats each row's position, client, `ref`, scopes and plan, and then
+    /// the problems and why the file seems cut off.
     fn read(content: &[u8]) -> String {
         let file = match KeyFile::read(content, Duration::from_secs(1_800_000_000)) {
             Ok(file) => file,

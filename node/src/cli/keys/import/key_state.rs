@@ -1,15 +1,16 @@
-//! Reads from columns such as `enabled`, `revoked_at` and `status` whether a key is active in the system that it is imported from.
+//! Reads from columns such as `enabled`, `revoked_at` and `status` whether a key is active in the
+//! system that it is imported from.
 //!
 //! An unrecognised value never enables a key.
 
-/// Whether an API key works in the system that it is imported from. If a key has several states, the most restrictive one applies, which is
-/// the greatest in this enum's order.
+/// Whether an API key works in the system that it is imported from. If a key has several states,
+/// the most restrictive one applies, which is the greatest in this enum's order.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) enum KeyState {
     #[default]
     Enabled,
-    /// In its original system, the API key works only in part or may not work; the string says why. It is imported disabled, and an
-    /// operator may decide otherwise.
+    /// In its original system, the API key works only in part or may not work; the string says why.
+    /// It is imported disabled, and an operator may decide otherwise.
     Restricted(String),
     /// The API key is disabled in the system that it is imported from; the string says why.
     ShutOff(String),
@@ -20,7 +21,8 @@ pub(super) enum KeyState {
 pub(super) enum StateColumn {
     /// "Yes" means that the imported API key is enabled, as in the columns `enabled` and `status`.
     Works,
-    /// "Yes" or a time means that the imported API key is disabled, as in the columns `revoked` and `revoked_at`.
+    /// "Yes" or a time means that the imported API key is disabled, as in the columns `revoked` and
+    /// `revoked_at`.
     IsShutOff,
 }
 
@@ -98,8 +100,9 @@ const NOTHING: &[&str] = &[
 ];
 
 impl StateColumn {
-    /// Recognises an imported column that says whether an API key is enabled. `name` has only lower-case letters and digits, and may begin
-    /// with a noun such as `key` or `user`, as in `keyisactive`.
+    /// Recognises an imported column that says whether an API key is enabled. `name` has only
+    /// lower-case letters and digits, and may begin with a noun such as `key` or `user`, as in
+    /// `keyisactive`.
     pub(super) fn of(name: &str) -> Option<Self> {
         let without = |name, prefixes: &[&str]| {
             prefixes
@@ -125,7 +128,8 @@ impl StateColumn {
             .or_else(|| Self::of_word(without(without(name, &subjects), &["is", "date"])))
     }
 
-    /// Whether the name of a column that the import ignores suggests that it says whether an API key is enabled.
+    /// Whether the name of a column that the import ignores suggests that it says whether an API
+    /// key is enabled.
     pub(super) fn is_suggested_by(name: &str) -> bool {
         let name = name.to_lowercase();
         ["enabl", "activ", "status"]
@@ -149,7 +153,8 @@ impl StateColumn {
             .then_some(Self::IsShutOff)
     }
 
-    /// Whether an imported API key is enabled according to this value of the column. `None` if the value is not understood.
+    /// Whether an imported API key is enabled according to this value of the column. `None` if the
+    /// value is not understood.
     pub(super) fn works(self, text: &str) -> Option<bool> {
         let word = &*text.to_lowercase();
         let is_time =

@@ -1,11 +1,15 @@
-//! Reads the API keys of Kong's key-auth plugin from responses of Kong's admin API, a decK dump, or a declarative configuration.
+//! Reads the API keys of Kong's key-auth plugin from responses of Kong's admin API, a decK dump, or
+//! a declarative configuration.
 //!
-//! Kong's admin API lists keys (`/key-auths`), consumers (`/consumers`), the consumers' groups (`/acls`) and plugins (`/plugins`)
-//! separately and in pages, so a file may have several documents. decK nests the keys under their consumer. If the file has `acl` groups,
-//! they become scopes. A plugin's restrictions are either carried over to the keys, or cause the keys to be imported disabled.
+//! Kong's admin API lists keys (`/key-auths`), consumers (`/consumers`), the consumers' groups
+//! (`/acls`) and plugins (`/plugins`) separately and in pages, so a file may have several
+//! documents. decK nests the keys under their consumer. If the file has `acl` groups, they become
+//! scopes. A plugin's restrictions are either carried over to the keys, or cause the keys to be
+//! imported disabled.
 //!
-//! `config/translate/src/convert/kong` shares no reader with this module: it takes only declarative files, and replaces their variables and fills in
-//! defaults, while keys must stay as they are written and may come from pages of the admin API.
+//! `config/translate/src/convert/kong` shares no reader with this module: it takes only declarative
+//! files, and replaces their variables and fills in defaults, while keys must stay as they are
+//! written and may come from pages of the admin API.
 
 mod access;
 mod plugins;
@@ -25,22 +29,25 @@ use std::{
 /// The longest `ref` of a client, in characters.
 const REFERENCE_MAX: usize = 255;
 
-/// The largest `ttl` of a Kong API key that is read as its remaining lifetime in seconds. A larger one is read as the expiry time in
-/// seconds since 1970, which is what `kong config db_export` writes.
+/// The largest `ttl` of a Kong API key that is read as its remaining lifetime in seconds. A larger
+/// one is read as the expiry time in seconds since 1970, which is what `kong config db_export`
+/// writes.
 const LIFETIME_MAX: u64 = 1_000_000_000;
 
 #[derive(Default)]
 struct Export<'a> {
     consumers: Consumers<'a>,
     access: KongAccess<'a>,
-    /// The `acl` groups of Kong consumers, by consumer id or name, that are not listed with the consumer itself.
+    /// The `acl` groups of Kong consumers, by consumer id or name, that are not listed with the
+    /// consumer itself.
     groups: BTreeMap<&'a str, BTreeSet<&'a str>>,
     has_groups: bool,
     /// Each API key of the Kong export, with its consumer if the key is nested in one.
     keys: Vec<(&'a Value, Option<&'a Value>)>,
 }
 
-/// The Kong consumers of an imported file, indexed by the ids and names with which other entries refer to them.
+/// The Kong consumers of an imported file, indexed by the ids and names with which other entries
+/// refer to them.
 #[derive(Default)]
 struct Consumers<'a> {
     /// The Kong consumers of the imported file, by id and by `username`.
@@ -48,7 +55,8 @@ struct Consumers<'a> {
     by_custom_id: BTreeMap<&'a str, &'a Value>,
 }
 
-/// The name that identifies a Kong consumer in every document of an imported file: its `username` or its `custom_id`.
+/// The name that identifies a Kong consumer in every document of an imported file: its `username`
+/// or its `custom_id`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ConsumerName<'a> {
     Username(&'a str),
@@ -229,7 +237,8 @@ impl<'a> Export<'a> {
 struct KeyOwner<'a> {
     name: SourceName,
     reference: Option<&'a str>,
-    /// The consumer's `acl` groups as scopes, or `None` if the file has no groups. `restrictions` is `None` if the file has no plugins.
+    /// The consumer's `acl` groups as scopes, or `None` if the file has no groups. `restrictions`
+    /// is `None` if the file has no plugins.
     scopes: Option<String>,
     restrictions: Option<Restrictions>,
 }
@@ -290,8 +299,9 @@ impl<'a> Consumers<'a> {
         is_consumer
     }
 
-    /// Finds the Kong consumer that an entry of the imported file refers to. Kong's admin API refers to a consumer by an object with its
-    /// id, a declarative configuration by an id or a name.
+    /// Finds the Kong consumer that an entry of the imported file refers to. Kong's admin API
+    /// refers to a consumer by an object with its id, a declarative configuration by an id or a
+    /// name.
     fn find(&self, reference: &Value) -> Option<&'a Value> {
         let mut names = [reference, &reference["id"], &reference["username"]]
             .into_iter()
@@ -308,7 +318,8 @@ impl<'a> Consumers<'a> {
 }
 
 impl<'a> ConsumerName<'a> {
-    /// Returns a consumer's `username`, or else its `custom_id`. Kong requires at least one of them.
+    /// Returns a consumer's `username`, or else its `custom_id`. Kong requires at least one of
+    /// them.
     fn of(consumer: &'a Value) -> Option<Self> {
         let text = |name: &str| consumer[name].as_str().filter(|text| !text.is_empty());
         text("username")
@@ -353,8 +364,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Parses a Kong export, and formats each row's position, client, `ref`, scopes and expiry, and then the problems and why the file
-    /// seems cut off.
+    /// Parses a Kong export, and formats each row's position, client, `ref`, scopes and expiry, and
+    /// then the problems and why the file seems cut off.
     fn rows(documents: &[Value]) -> String {
         let file = match read(documents, Duration::from_secs(1_800_000_000)) {
             Ok(file) => file,

@@ -35,7 +35,8 @@ pub(super) enum Column {
 }
 
 impl Column {
-    /// Returns the hint, if any, to append to the warning about a column that the API key import ignores.
+    /// Returns the hint, if any, to append to the warning about a column that the API key import
+    /// ignores.
     pub(super) fn advice(unused: &str) -> &'static str {
         if StateColumn::is_suggested_by(unused) {
             "; if it says whether a key works, name it `enabled` or `disabled`"
@@ -44,7 +45,8 @@ impl Column {
         }
     }
 
-    /// Recognises a column of an imported API key file by its name, ignoring letter case, spaces and punctuation.
+    /// Recognises a column of an imported API key file by its name, ignoring letter case, spaces
+    /// and punctuation.
     pub(super) fn of(name: &str) -> Option<Self> {
         let plain: String = name
             .chars()
@@ -80,8 +82,9 @@ pub(super) struct Cell<'a> {
 }
 
 impl Cell<'_> {
-    /// Returns whether this cell says that the imported API key is enabled, or `None` if its column is not about that. The reason in the
-    /// result does not quote the cell, which in a damaged row may contain a key.
+    /// Returns whether this cell says that the imported API key is enabled, or `None` if its column
+    /// is not about that. The reason in the result does not quote the cell, which in a damaged row
+    /// may contain a key.
     fn state(&self) -> Option<KeyState> {
         let (Column::State(column), name) = (self.column, self.name) else {
             return None;
@@ -96,7 +99,8 @@ impl Cell<'_> {
     }
 }
 
-/// A key to import. It has only the key's hash, so that nothing that is printed or sent can contain the key.
+/// A key to import. It has only the key's hash, so that nothing that is printed or sent can contain
+/// the key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct KeyRow {
     /// Where the row is in the file, such as `row 7`.
@@ -108,7 +112,8 @@ pub(super) struct KeyRow {
     /// The name of the API key's owner as the imported file has it.
     pub(super) name: SourceName,
     pub(super) client_ref: Option<String>,
-    /// The key's scopes. This and the next four fields are `None` if the file does not mention them.
+    /// The key's scopes. This and the next four fields are `None` if the file does not mention
+    /// them.
     pub(super) scopes: Option<Vec<String>>,
     pub(super) plan: Option<Option<String>>,
     /// When the key expires, in milliseconds since 1970.
@@ -116,7 +121,8 @@ pub(super) struct KeyRow {
     /// The networks from which the key may be used. An empty list allows all.
     pub(super) networks: Option<Vec<IpNet>>,
     pub(super) state: Option<KeyState>,
-    /// The name of a column that should say whether the API key is enabled, but whose value in this row is not understood.
+    /// The name of a column that should say whether the API key is enabled, but whose value in this
+    /// row is not understood.
     pub(super) unclear_column: Option<String>,
 }
 
@@ -328,7 +334,8 @@ fn words(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Reads a time into milliseconds since 1970. A day counts to its end, and a time without an offset is in UTC.
+/// Reads a time into milliseconds since 1970. A day counts to its end, and a time without an offset
+/// is in UTC.
 fn read_time(text: &str) -> Option<u64> {
     let time = match text.len() {
         10 if text.bytes().all(|byte| byte.is_ascii_digit()) => {

@@ -1,5 +1,5 @@
-//! Reads API keys from a table, such as a CSV export of a database or spreadsheet. The table may use any common separator, and may have a
-//! title above its header row.
+//! Reads API keys from a table, such as a CSV export of a database or spreadsheet. The table may
+//! use any common separator, and may have a title above its header row.
 
 use super::{
     key_file::KeyFile,
@@ -15,8 +15,8 @@ const TITLE_ROWS_MAX: usize = 20;
 /// A row, with its number as spreadsheets and editors show it.
 type NumberedRow = (u64, Vec<String>);
 
-/// Parses a table of API keys, such as a CSV file, whose line ends are `\n`. `Err` says what is missing if it has no columns for keys and
-/// clients.
+/// Parses a table of API keys, such as a CSV file, whose line ends are `\n`. `Err` says what is
+/// missing if it has no columns for keys and clients.
 pub(super) fn read(text: &str) -> Result<KeyFile, String> {
     let (separator, (header, names)) = find_header(text).ok_or(
         "no row names the columns. The first row needs `key` or `sha256`, and `client`; \
@@ -79,7 +79,8 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
     Ok(file)
 }
 
-/// Finds the header row of an imported table, and returns the table's field separator together with that row.
+/// Finds the header row of an imported table, and returns the table's field separator together with
+/// that row.
 pub(super) fn find_header(text: &str) -> Option<(u8, NumberedRow)> {
     SEPARATORS.into_iter().find_map(|separator| {
         Some((
@@ -129,8 +130,8 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {
         })
 }
 
-/// Returns a message if an imported table without a final newline is truncated. Many programs write no final newline, so the last row also
-/// has to look incomplete.
+/// Returns a message if an imported table without a final newline is truncated. Many programs write
+/// no final newline, so the last row also has to look incomplete.
 pub(super) fn find_cut(rows: &[KeyRow], number: u64, is_short: bool) -> Option<String> {
     let (last, others) = rows.split_last()?;
     let lengths: BTreeSet<Option<usize>> = others.iter().map(|row| row.length).collect();

@@ -9,8 +9,8 @@ fn read(text: &str) -> KeyFile {
     KeyFile::read(text.as_bytes(), Duration::ZERO).unwrap_or_else(|why| panic!("{why}: {text}"))
 }
 
-/// Formats an imported key's state as `on`, `off`, `held` (a restriction that cannot be imported), or its allowed networks. Returns `-` if
-/// the file gives no state.
+/// Formats an imported key's state as `on`, `off`, `held` (a restriction that cannot be imported),
+/// or its allowed networks. Returns `-` if the file gives no state.
 fn access(row: &KeyRow) -> String {
     match (&row.state, row.networks.as_deref().unwrap_or_default()) {
         (None, _) => "-".into(),
@@ -105,7 +105,8 @@ fn a_key_that_a_table_calls_shut_off_is_disabled_and_named() {
     );
 }
 
-/// Builds a decK dump with the consumers `a` and `b`. `own` is added to the fields of `a`, and `rest` is appended to the dump.
+/// Builds a decK dump with the consumers `a` and `b`. `own` is added to the fields of `a`, and
+/// `rest` is appended to the dump.
 fn dump(own: &str, rest: &str) -> String {
     let consumer = |name, own| {
         format!(

@@ -1,6 +1,7 @@
 //! Parses YAML into JSON values, so that the rest of the API key import handles only one format.
 //!
-//! Unlike the visitor in `config/src/bodies/yaml.rs`, this one reads the fields for keys and names as strings, whatever they look like.
+//! Unlike the visitor in `config/src/bodies/yaml.rs`, this one reads the fields for keys and names
+//! as strings, whatever they look like.
 
 use super::row::Column;
 use serde::{
@@ -11,7 +12,8 @@ use serde_json::{Map, Value};
 use serde_saphyr::Error;
 use std::fmt;
 
-/// Whether the text begins as YAML does: with a directive, the start of a document, an item of a list, or a name and a colon.
+/// Whether the text begins as YAML does: with a directive, the start of a document, an item of a
+/// list, or a name and a colon.
 pub(super) fn is_yaml(text: &str) -> bool {
     let first = text
         .lines()
@@ -25,7 +27,8 @@ pub(super) fn is_yaml(text: &str) -> bool {
         || first.contains(": ")
 }
 
-/// Parses the YAML documents of the text. An error quotes no line, because a line may contain an API key.
+/// Parses the YAML documents of the text. An error quotes no line, because a line may contain an
+/// API key.
 pub(in crate::cli) fn read(text: &str) -> Result<Vec<Value>, String> {
     let options = config::yaml_options(text.len());
     let documents: Vec<YamlValue> = serde_saphyr::from_multiple_with_options(text, options)
@@ -46,7 +49,8 @@ pub(in crate::cli) fn read(text: &str) -> Result<Vec<Value>, String> {
         .collect())
 }
 
-/// A YAML value in which API keys and names stay strings as written. YAML would read `007` as 7, `1e5` as a number and `no` as false.
+/// A YAML value in which API keys and names stay strings as written. YAML would read `007` as 7,
+/// `1e5` as a number and `no` as false.
 struct YamlValue(Value);
 
 impl<'de> Deserialize<'de> for YamlValue {
@@ -104,7 +108,8 @@ impl<'de> Visitor<'de> for YamlVisitor {
         let mut members = Map::new();
         while let Some(name) = entries.next_key::<String>()? {
             let value = match &*name {
-                // The settings of plugins and the conditions of routes may use any name for anything.
+                // The settings of plugins and the conditions of routes may use any name for
+                // anything.
                 "config" | "_plugin_configs" | "headers" => entries.next_value()?,
                 // A name or a table.
                 "consumer" | "consumer_group" => match entries.next_value::<YamlValue>()?.0 {

@@ -1,4 +1,5 @@
-//! The episodes in which all nodes live, and the lines between them are broken, slow or usable in one direction only.
+//! The episodes in which all nodes live, and the lines between them are broken, slow or usable in
+//! one direction only.
 
 use super::{
     super::{files::NODES, ledger::Expected, network::REJOINED_WITHIN, plan::Place, run::ChurnRun},
@@ -14,7 +15,8 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 /// How many seconds the large document takes on its line.
 const TRANSFER_SECONDS: usize = 7;
 
-/// Cuts the link between two of the first three nodes, which are either neighbours or the only nodes of their regions.
+/// Cuts the link between two of the first three nodes, which are either neighbours or the only
+/// nodes of their regions.
 pub(super) fn break_link(run: &mut ChurnRun) -> Result {
     let (began, ends) = (shim::elapsed(), [0, 1 + run.rng.below(2)]);
     run.cut(&ends[..1], &ends[1..]);
@@ -35,7 +37,8 @@ pub(super) fn break_link(run: &mut ChurnRun) -> Result {
     Ok(())
 }
 
-/// Lets one node or region connect to the others, but not they to it. An outage ends the old links, and both sides create a key in it.
+/// Lets one node or region connect to the others, but not they to it. An outage ends the old links,
+/// and both sides create a key in it.
 pub(super) fn connect_in_one_direction(run: &mut ChurnRun) -> Result {
     let inside = run.any_node();
     let side = if run.plan.regions.len() > 1 {
@@ -71,7 +74,8 @@ pub(super) fn send_large_document(run: &mut ChurnRun) -> Result {
     run.inspect_records()
 }
 
-/// Imports keys while the regions are apart, so that they cross a slow line together. Then a new node needs them all.
+/// Imports keys while the regions are apart, so that they cross a slow line together. Then a new
+/// node needs them all.
 pub(super) fn send_many_keys(run: &mut ChurnRun) -> Result {
     let (bandwidth, author) = (run.rng.between(16_000..=32_000) as u32, run.any_node());
     let ends = shim::elapsed() + SETTLED_WITHIN;
@@ -88,7 +92,8 @@ pub(super) fn send_many_keys(run: &mut ChurnRun) -> Result {
     run.wait(WATCHED_FOR)
 }
 
-/// Cuts off the first region, or the first zone of the only region, and revokes a key on the other side.
+/// Cuts off the first region, or the first zone of the only region, and revokes a key on the other
+/// side.
 pub(super) fn cut_off_minority(run: &mut ChurnRun) -> Result {
     let side = run.running_in(|place| {
         if run.plan.regions.len() > 1 {

@@ -15,7 +15,8 @@ use turmoil::Result;
 
 const DEATHS_MIN: usize = 8;
 
-/// Replaces all nodes as a Deployment does: it starts one or two, and ends an old one as soon as a new one is ready.
+/// Replaces all nodes as a Deployment does: it starts one or two, and ends an old one as soon as a
+/// new one is ready.
 ///
 /// `blocked_millis` says for how long new nodes cannot reach old ones.
 pub(super) fn roll_out(
@@ -64,7 +65,8 @@ pub(super) fn roll_out(
     }
 }
 
-/// Asks a node that has not reached the cluster yet. It must not call a valid key unknown, and has to say what it waits for.
+/// Asks a node that has not reached the cluster yet. It must not call a valid key unknown, and has
+/// to say what it waits for.
 fn inspect_waiting(run: &mut ChurnRun, node: usize, key: &ApiKey) -> Result {
     let answer = run.try_key(node, key)?;
     if answer.status != 503 {
@@ -80,7 +82,8 @@ fn inspect_waiting(run: &mut ChurnRun, node: usize, key: &ApiKey) -> Result {
     Ok(())
 }
 
-/// Adds nodes to a region of three and kills as many, again and again. Those that stay are always the majority.
+/// Adds nodes to a region of three and kills as many, again and again. Those that stay are always
+/// the majority.
 pub(super) fn come_and_die(run: &mut ChurnRun) -> Result {
     let (mut dead, kills_oldest) = (0, run.rng.one_in(3));
     while dead < DEATHS_MIN {

@@ -1,4 +1,5 @@
-//! Three years in which the clocks skip two months at a time. Each period has short-lived keys, a revocation, and one event.
+//! Three years in which the clocks skip two months at a time. Each period has short-lived keys, a
+//! revocation, and one event.
 
 mod commands;
 
@@ -36,7 +37,8 @@ const PLAYED: Duration = Duration::from_secs(12);
 
 const SHORT_LIVED: usize = 60;
 
-/// The keys of three periods, and as much again for all else. Three years bring more than three times as many.
+/// The keys of three periods, and as much again for all else. Three years bring more than three
+/// times as many.
 const RECORDS_MAX: usize = 6 * SHORT_LIVED;
 
 const IMPORTED: &str = "a key of another gateway";
@@ -251,7 +253,8 @@ impl Years<'_> {
         self.run.wait(Duration::from_secs(1))
     }
 
-    /// Checks that a running node gets no link and is not ready, and that it brings no key back. Then ends it.
+    /// Checks that a running node gets no link and is not ready, and that it brings no key back.
+    /// Then ends it.
     fn check_stays_outside(&mut self, node: usize) -> Result {
         self.run.wait(PLAYED)?;
         let members = self

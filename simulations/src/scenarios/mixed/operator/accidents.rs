@@ -1,4 +1,5 @@
-//! Operator steps that disrupt nodes: adding, restarting, replacing, restoring or isolating them, and destroying a secret or queue files.
+//! Operator steps that disrupt nodes: adding, restarting, replacing, restoring or isolating them,
+//! and destroying a secret or queue files.
 
 use super::{
     super::{
@@ -44,7 +45,8 @@ impl Operator {
         }
     }
 
-    /// Restarts one node while the others change a document and revoke a key, or all nodes in turn or at once.
+    /// Restarts one node while the others change a document and revoke a key, or all nodes in turn
+    /// or at once.
     pub(super) async fn restart(&mut self, team: usize) {
         let nodes = self.running();
         let is_killed = self.rng.one_in(3);
@@ -78,7 +80,8 @@ impl Operator {
         }
     }
 
-    /// Replaces each node by one with an empty disk, as soon as the one before it is ready. A node that is alone gets a peer first.
+    /// Replaces each node by one with an empty disk, as soon as the one before it is ready. A node
+    /// that is alone gets a peer first.
     pub(super) async fn replace_nodes(&mut self) {
         let nodes = self.running();
         if nodes.len() == 1 {
@@ -95,7 +98,8 @@ impl Operator {
         }
     }
 
-    /// Copies the disk of a running node, and goes back to that copy after a change. A node that is alone forgets the change.
+    /// Copies the disk of a running node, and goes back to that copy after a change. A node that is
+    /// alone forgets the change.
     pub(super) async fn restore(&mut self, team: usize) {
         let node = self.some_node();
         let copy = self.machines.copy_disk(node);
@@ -115,7 +119,8 @@ impl Operator {
         self.start(node).await;
     }
 
-    /// Lets a backlog grow, and damages, empties or deletes a file of it while the node runs or is stopped.
+    /// Lets a backlog grow, and damages, empties or deletes a file of it while the node runs or is
+    /// stopped.
     pub(super) async fn damage_queue(&mut self, team: usize) {
         let node = self.some_node();
         let queues = self
@@ -221,8 +226,8 @@ impl Operator {
         }
     }
 
-    /// Removes a team's secret file for a while. If the cluster stores the configuration, the other team meanwhile keeps changing its
-    /// document and rotating its secret.
+    /// Removes a team's secret file for a while. If the cluster stores the configuration, the other
+    /// team meanwhile keeps changing its document and rotating its secret.
     pub(super) async fn lose_secret(&mut self, team: usize) {
         let has_documents = self.machines.plan.has_documents;
         let nodes = self.running();
@@ -265,7 +270,8 @@ impl Operator {
         }
     }
 
-    /// While a node is down, the team closes its routes and moves to a secret that this node does not get. Returns the node.
+    /// While a node is down, the team closes its routes and moves to a secret that this node does
+    /// not get. Returns the node.
     async fn return_without_new_secret(&mut self, team: usize) -> usize {
         let node = self.some_node();
         self.machines.stop(node, false).await;

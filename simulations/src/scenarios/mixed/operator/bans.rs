@@ -1,4 +1,5 @@
-//! The step in which the caller host `street` is banned, because of its own requests or by an operator, and the ban is lifted again.
+//! The step in which the caller host `street` is banned, because of its own requests or by an
+//! operator, and the ban is lifted again.
 
 use super::{
     super::{ledger::SpanKind, texts::STRIKES},
@@ -14,7 +15,8 @@ use tokio::time::sleep;
 const SPREAD_WITHIN: Duration = Duration::from_secs(1);
 
 impl Operator {
-    /// Bans the caller host `street` for a while. During the ban, a configuration document changes or a node that has peers restarts.
+    /// Bans the caller host `street` for a while. During the ban, a configuration document changes
+    /// or a node that has peers restarts.
     pub(super) async fn ban(&mut self, team: usize) {
         let street = json!({ "address": turmoil::lookup("street").to_string() });
         let possible = self.ledger.lock().begin(SpanKind::Ban { is_sure: false });

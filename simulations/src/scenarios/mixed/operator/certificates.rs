@@ -1,4 +1,5 @@
-//! Adds a listener for client certificates to every node, and revokes one certificate while its connections are open.
+//! Adds a listener for client certificates to every node, and revokes one certificate while its
+//! connections are open.
 
 use super::{
     super::{NODES, issuer::KEY_PREFIX, promises::Promise},
@@ -187,7 +188,8 @@ impl Ca {
         let mut settings = settings
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key.into())?;
-        // With TLS 1.2 it then gets no ticket. Nodes would send each other a key for that, which does not come from the seed.
+        // With TLS 1.2 it then gets no ticket. Nodes would send each other a key for that, which
+        // does not come from the seed.
         settings.resumption = Resumption::disabled();
         Ok(Arc::new(settings).into())
     }

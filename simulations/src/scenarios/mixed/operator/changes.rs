@@ -1,4 +1,5 @@
-//! Steps that change the configuration: through the admin API with a team's restricted token, or by editing and reloading each node's file.
+//! Steps that change the configuration: through the admin API with a team's restricted token, or by
+//! editing and reloading each node's file.
 
 use super::{
     super::{
@@ -24,10 +25,12 @@ use tokio::{task::spawn_local, time::sleep};
 const OPENS: &str = "E9055";
 pub(super) const TAKEN_BACK: &str = "E9058";
 
-/// The minimum number of requests that the trial of a configuration change needs to reach a verdict.
+/// The minimum number of requests that the trial of a configuration change needs to reach a
+/// verdict.
 pub(super) const JUDGED_FROM: usize = 20;
 
-/// How long a node may still serve a configuration change after the change has failed its trial there.
+/// How long a node may still serve a configuration change after the change has failed its trial
+/// there.
 pub(super) const TAKING_BACK: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +50,8 @@ pub(super) fn content(team: usize, text: String) -> Value {
     json!({ "main": "a.toml", "files": files })
 }
 
-/// Drafts that no node can serve. Two of them name a secret where none belongs, and the last one a variable that is not the team's.
+/// Drafts that no node can serve. Two of them name a secret where none belongs, and the last one a
+/// variable that is not the team's.
 pub(super) fn invalid_drafts(document: &Document) -> [String; 4] {
     let team = document.team;
     let text = document_text(document);
@@ -66,7 +70,8 @@ pub(super) fn invalid_drafts(document: &Document) -> [String; 4] {
 }
 
 impl Operator {
-    /// Applies the initial configuration documents with the unrestricted admin token, which grants each team its part of the gateway.
+    /// Applies the initial configuration documents with the unrestricted admin token, which grants
+    /// each team its part of the gateway.
     pub(super) async fn apply_first_documents(&self, documents: &[Document]) -> Result<(), String> {
         let teams = documents.iter().map(|document| {
             (
@@ -120,7 +125,8 @@ impl Operator {
         self.stamped(changed)
     }
 
-    /// Applies a valid configuration change, with `allow_open` if the cluster asks for it. Only a failed trial may refuse the change.
+    /// Applies a valid configuration change, with `allow_open` if the cluster asks for it. Only a
+    /// failed trial may refuse the change.
     pub(super) async fn change(&mut self, document: Document, how: How) -> bool {
         let mut reply = self.try_change(&document, how, "").await;
         if reply.has_code(OPENS) {
@@ -191,7 +197,8 @@ impl Operator {
         reply
     }
 
-    /// Writes the document into each node's configuration file, and reloads the nodes. Returns the first refusal, or else the last reply.
+    /// Writes the document into each node's configuration file, and reloads the nodes. Returns the
+    /// first refusal, or else the last reply.
     async fn change_files(&self, document: &Document) -> Reply {
         let mut documents = self.ledger.lock().current.clone();
         documents[document.team] = document.clone();
@@ -243,7 +250,8 @@ impl Operator {
         }
     }
 
-    /// Points a route's service at a site that fails every request, while that route has many callers.
+    /// Points a route's service at a site that fails every request, while that route has many
+    /// callers.
     pub(super) async fn apply_broken(&mut self, team: usize) {
         let before = self.current(team);
         let slots: Vec<usize> = (0..SLOTS.len())
@@ -327,7 +335,8 @@ impl Operator {
         .await;
     }
 
-    /// A team insists on a draft that no node can serve. The other team can still change its own document.
+    /// A team insists on a draft that no node can serve. The other team can still change its own
+    /// document.
     pub(super) async fn apply_invalid(&mut self, team: usize) {
         let current = self.current(team);
         let node = self.some_node();
@@ -375,7 +384,8 @@ impl Operator {
         }
     }
 
-    /// Renames a team's routes and queues while its service is down. The other team then reuses the name of one of those queues.
+    /// Renames a team's routes and queues while its service is down. The other team then reuses the
+    /// name of one of those queues.
     pub(super) async fn rename(&mut self, team: usize) {
         let before = self.current(team);
         let node = self.some_node();

@@ -1,5 +1,5 @@
-//! The step that applies both teams' configuration documents as one change. A killed node, a partition or an aborted command may interrupt
-//! the change.
+//! The step that applies both teams' configuration documents as one change. A killed node, a
+//! partition or an aborted command may interrupt the change.
 
 use super::{
     super::{
@@ -26,7 +26,8 @@ use tokio::{
 
 const PATH: &str = "/v1/changes?allow_open&accept_refusals";
 
-/// The time within which the trial of a configuration change ends after the command that started it was aborted.
+/// The time within which the trial of a configuration change ends after the command that started it
+/// was aborted.
 const LEASE: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,8 +54,9 @@ async fn stamp_at(ledger: &SharedLedger, node: usize, team: usize) -> Option<u32
         .and_then(|stamp| u32::try_from(stamp).ok())
 }
 
-/// Checks that a node switches both teams' documents atomically. If it serves one team's new document before and after a request, it must
-/// serve the other team's new document for that request. The same holds for the old documents.
+/// Checks that a node switches both teams' documents atomically. If it serves one team's new
+/// document before and after a request, it must serve the other team's new document for that
+/// request. The same holds for the old documents.
 async fn watch(ledger: SharedLedger, node: usize, stamps: [u32; 2]) {
     for team in [0, 1].into_iter().cycle().take(2_000) {
         sleep(Duration::from_millis(80)).await;
@@ -144,8 +146,9 @@ impl Operator {
         self.probe_all().await;
     }
 
-    /// Sends both teams' documents as one change, and may interrupt it. Returns whether the response says that the change is stored, or
-    /// `None` without a response. All nodes run and reach each other afterwards.
+    /// Sends both teams' documents as one change, and may interrupt it. Returns whether the
+    /// response says that the change is stored, or `None` without a response. All nodes run and
+    /// reach each other afterwards.
     async fn send_folder(&mut self, node: usize, body: Value) -> Option<bool> {
         let interruption = *self.rng.pick(&[
             Interruption::Nothing,
@@ -202,7 +205,8 @@ impl Operator {
             .map(|reply| reply.is_success())
     }
 
-    /// Determines which documents all nodes must serve after a change, in line with its response, if any. Returns whether that is `next`.
+    /// Determines which documents all nodes must serve after a change, in line with its response,
+    /// if any. Returns whether that is `next`.
     async fn settle_on(
         &mut self,
         before: &[Document; 2],

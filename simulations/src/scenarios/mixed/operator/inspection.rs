@@ -1,4 +1,5 @@
-//! Read-only operator steps: running `explain`, reading every admin API path that a viewer may, and fetching final usage and queue counts.
+//! Read-only operator steps: running `explain`, reading every admin API path that a viewer may, and
+//! fetching final usage and queue counts.
 
 use super::{
     super::{
@@ -22,7 +23,8 @@ use tokio::time::sleep;
 /// How many calls are explained and then sent.
 const EXPLAINED: usize = 30;
 
-/// The admin API path of the run's usage report. The range starts early, because clock skew can put a node on the previous day.
+/// The admin API path of the run's usage report. The range starts early, because clock skew can put
+/// a node on the previous day.
 const USAGE: &str = "/v1/usage?by=none&since=2025-12-30&until=2026-01-03";
 
 impl Operator {
@@ -68,7 +70,8 @@ impl Operator {
                 },
             )
             .await;
-            // A call gets its number when it is sent, and the number decides whether it has an `Origin`. Then it was another request.
+            // A call gets its number when it is sent, and the number decides whether it has an
+            // `Origin`. Then it was another request.
             if call.is_of_app() != had_origin && !agrees(&explained.body["verdict"], &call) {
                 explained = self
                     .machines
@@ -204,7 +207,8 @@ impl Operator {
         let names = of_teams
             .chain(keys)
             .chain(["main", "acme", "a", "root"].map(String::from));
-        // A second parameter is a revision, an endpoint or a page of a member, of which the first lists all that it has.
+        // A second parameter is a revision, an endpoint or a page of a member, of which the first
+        // lists all that it has.
         if after.contains('{') {
             Vec::new()
         } else {
@@ -291,14 +295,16 @@ impl Operator {
     }
 }
 
-/// Returns a draft configuration whose impact report could leak information about a claim in each caller's token.
+/// Returns a draft configuration whose impact report could leak information about a claim in each
+/// caller's token.
 fn prying_draft(document: &Document) -> String {
     let keys = "auth = 'staff'\nrequire = \"claim.name > 'B'\"\nrespond.body = ''";
     let route = format!("match = '/{}/reports/1'\n{keys}", TEAMS[document.team]);
     format!("{}\n[[route]]\n{route}\n", document_text(document))
 }
 
-/// Builds the body of an `explain` request for a call from the host `office` with the API key `key`.
+/// Builds the body of an `explain` request for a call from the host `office` with the API key
+/// `key`.
 fn question(call: &Call, key: Option<&str>) -> Value {
     let headers: Map<String, Value> = headers(call, key)
         .into_iter()
@@ -315,8 +321,9 @@ fn question(call: &Call, key: Option<&str>) -> Value {
     })
 }
 
-/// Whether the verdict of `explain` matches the actual response. Limits and overload may decide differently a moment later, and a verdict
-/// does not predict the response from static files, a processor or an endpoint.
+/// Whether the verdict of `explain` matches the actual response. Limits and overload may decide
+/// differently a moment later, and a verdict does not predict the response from static files, a
+/// processor or an endpoint.
 fn agrees(verdict: &Value, call: &Call) -> bool {
     let Some(answer) = &call.answer else {
         return false;

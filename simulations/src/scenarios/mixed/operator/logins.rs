@@ -49,7 +49,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Signs out the user `ole` at `node`. The logout must take effect on the other nodes within a second, or after a partition has ended.
+    /// Signs out the user `ole` at `node`. The logout must take effect on the other nodes within a
+    /// second, or after a partition has ended.
     pub(super) async fn sign_out(&self, node: usize) {
         let Some(key) = self.ledger.lock().key_of(Who::Ole) else {
             return;

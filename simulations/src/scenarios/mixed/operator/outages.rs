@@ -1,4 +1,5 @@
-//! Takes the first endpoint of each route with a fallback or with MCP sessions out of rotation: by its probes, or else by a drain.
+//! Takes the first endpoint of each route with a fallback or with MCP sessions out of rotation: by
+//! its probes, or else by a drain.
 
 use super::{
     super::{

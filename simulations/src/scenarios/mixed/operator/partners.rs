@@ -1,4 +1,5 @@
-//! Callers with opaque tokens, on the cluster as all other steps have left it: exchanges, their own keys, and the ways to shut them out.
+//! Callers with opaque tokens, on the cluster as all other steps have left it: exchanges, their own
+//! keys, and the ways to shut them out.
 
 use super::{
     super::{
@@ -17,7 +18,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 impl Operator {
-    /// Each caller asks every node for a cached `/me`, which the callers before it have filled, and for a template with its name.
+    /// Each caller asks every node for a cached `/me`, which the callers before it have filled, and
+    /// for a template with its name.
     pub(super) async fn serve_own_paths(&self) {
         let node = *self.machines.running.first().expect("a node runs");
         let template = r#"{"user": {{ claim.sub }}}"#;

@@ -1,4 +1,5 @@
-//! Checks the cluster's list of problems: a lasting fault must be listed, and a stable, healthy cluster must list none.
+//! Checks the cluster's list of problems: a lasting fault must be listed, and a stable, healthy
+//! cluster must list none.
 
 use super::{
     super::{
@@ -61,7 +62,8 @@ impl Operator {
         }
     }
 
-    /// Lets the callers of a route succeed, and then fail for a cause that is drawn. Within a minute, the route has to have a problem.
+    /// Lets the callers of a route succeed, and then fail for a cause that is drawn. Within a
+    /// minute, the route has to have a problem.
     pub(super) async fn fail_a_route(&mut self) {
         self.rng = SeededRng::of(self.ledger.lock().calls.len() as u64, "incident");
         let (team, slot) = (self.rng.below(TEAMS.len()), self.rng.below(SLOTS.len()));
@@ -137,7 +139,8 @@ impl Operator {
         }
     }
 
-    /// Expects the cluster to list no problems, except for queued messages that were lost or left behind under a queue's old name.
+    /// Expects the cluster to list no problems, except for queued messages that were lost or left
+    /// behind under a queue's old name.
     pub(super) async fn expect_no_problem(&mut self) {
         let actions = self.ledger.lock().actions(Duration::ZERO, NEVER);
         let lasting = [

@@ -1,5 +1,5 @@
-//! The step that applies a configuration change which refuses all callers of a route. The change's predicted impact is compared with its
-//! trial on one node, and with its actual effect.
+//! The step that applies a configuration change which refuses all callers of a route. The change's
+//! predicted impact is compared with its trial on one node, and with its actual effect.
 
 use super::{
     super::{
@@ -20,7 +20,8 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::{task::spawn_local, time::sleep};
 
-/// Route settings that refuse the route's callers, each with the kind of finding that the change's impact report must contain.
+/// Route settings that refuse the route's callers, each with the kind of finding that the change's
+/// impact report must contain.
 const GUARDS: [(&str, &str); 4] = [
     ("allow = ['203.0.113.0/24']", "refused"),
     ("require = \"query.city == 'Ulm'\"", "refused"),

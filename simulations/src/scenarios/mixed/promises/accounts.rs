@@ -1,4 +1,5 @@
-//! Checks the guarantee "accounted for": queued messages, usage counts and quota counts are kept, or their loss is reported.
+//! Checks the guarantee "accounted for": queued messages, usage counts and quota counts are kept,
+//! or their loss is reported.
 
 use super::{
     super::{
@@ -18,13 +19,14 @@ use std::{
 /// The time within which each node learns the other nodes' quota usage and saves it to disk.
 const COUNTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether a node's writes between `from` and `until` may have been lost because its disk was replaced.
+/// Whether a node's writes between `from` and `until` may have been lost because its disk was
+/// replaced.
 fn is_unwritten(ledger: &Ledger, node: usize, from: Duration, until: Duration) -> bool {
     ledger.had(from, until, |kind| kind == SpanKind::Unwritten { node })
 }
 
-/// Checks that each 202 response belongs to a new queued message or to a repeat of an identical request, and that the queues account for
-/// all undelivered messages.
+/// Checks that each 202 response belongs to a new queued message or to a repeat of an identical
+/// request, and that the queues account for all undelivered messages.
 pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut taken = BTreeMap::<&str, &Call>::new();
@@ -103,7 +105,8 @@ fn is_same_request(one: &Call, other: &Call) -> bool {
         == (&other.method, other.resource(), &other.query, other.body())
 }
 
-/// Checks that a usage report which claims to be complete counts all answered requests, and no more than were sent.
+/// Checks that a usage report which claims to be complete counts all answered requests, and no more
+/// than were sent.
 pub(super) fn usage(ledger: &Ledger) -> Option<Finding> {
     let reported = ledger.usage?.saturating_sub(ledger.login_requests);
     let answered = ledger
@@ -136,7 +139,8 @@ pub(super) fn quotas(ledger: &Ledger) -> Vec<Finding> {
                 .into_iter()
                 .all(|route| route.is_some_and(|route| route.has("limit.quota")))
     };
-    // A kill or a cut may cost the last counts, and a node that is alone forgets them with its disk.
+    // A kill or a cut may cost the last counts, and a node that is alone forgets them with its
+    // disk.
     let is_sure = |call: &&Call| {
         let is_disturbed = |kind| {
             matches!(

@@ -1,5 +1,5 @@
-//! Checks the guarantees "own answer" (callers and endpoints get what was meant for them) and "fresh" (no read returns an old version once
-//! a write or a purge has taken effect).
+//! Checks the guarantees "own answer" (callers and endpoints get what was meant for them) and
+//! "fresh" (no read returns an old version once a write or a purge has taken effect).
 
 use super::{
     super::{
@@ -20,7 +20,8 @@ use std::time::Duration;
 const PURGED_WITHIN: Duration = Duration::from_secs(1);
 const ROTATED_WITHIN: Duration = Duration::from_secs(3);
 
-/// Returns the body of a successful response from the mock endpoint, including any changes that the route has made to it.
+/// Returns the body of a successful response from the mock endpoint, including any changes that the
+/// route has made to it.
 fn stored_body(call: &Call) -> Option<&Value> {
     call.answer
         .as_ref()
@@ -98,7 +99,8 @@ pub(super) fn own_answer(ledger: &Ledger, call: &Call) -> Option<Finding> {
     ))
 }
 
-/// Checks that an endpoint gets only its own team's requests, with everything that their route is configured to add.
+/// Checks that an endpoint gets only its own team's requests, with everything that their route is
+/// configured to add.
 pub(super) fn own_request(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
     let calls = calls_of(ledger, arrival);
     let call = *calls.first()?;
@@ -131,7 +133,8 @@ pub(super) fn own_request(ledger: &Ledger, arrival: &Arrival) -> Option<Finding>
     ))
 }
 
-/// A mirror gets only what its routes copy, marked as a copy and without the credentials of their service.
+/// A mirror gets only what its routes copy, marked as a copy and without the credentials of their
+/// service.
 pub(super) fn own_copy(ledger: &Ledger, copy: &Arrival) -> Option<Finding> {
     let calls = calls_of(ledger, copy);
     let is_mirrored = calls
@@ -281,7 +284,8 @@ pub(super) fn fresh(ledger: &Ledger, call: &Call) -> Option<Finding> {
     Some(finding)
 }
 
-/// Whether a write request must purge the cache. Every gRPC call is a POST, so it counts as a write only on a route with `purge`.
+/// Whether a write request must purge the cache. Every gRPC call is a POST, so it counts as a write
+/// only on a route with `purge`.
 fn purges(ledger: &Ledger, write: usize) -> bool {
     let is_plain_call =
         |call: &&Call| call.habits.contains(GRPC) && !ledger.involved(call).contains("purge");
@@ -290,8 +294,9 @@ fn purges(ledger: &Ledger, write: usize) -> bool {
         .any(is_plain_call)
 }
 
-/// Whether the response to `call` must already reflect a change of the data. A partitioned node may serve its cached responses. A purge is
-/// kept only in memory, and is lost if its node stops before another node has received it.
+/// Whether the response to `call` must already reflect a change of the data. A partitioned node may
+/// serve its cached responses. A purge is kept only in memory, and is lost if its node stops before
+/// another node has received it.
 fn is_due(ledger: &Ledger, change: &DataChange, call: &Call) -> bool {
     let settled = match &change.purged {
         Some((answered, nodes)) if nodes.contains(&call.node) => return call.sent > *answered,

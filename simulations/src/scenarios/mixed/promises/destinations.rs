@@ -1,4 +1,5 @@
-//! Checks where requests go: past a service that is known to be down, and to the replica that has their session.
+//! Checks where requests go: past a service that is known to be down, and to the replica that has
+//! their session.
 
 use super::{
     super::{
@@ -11,7 +12,8 @@ use super::{
     Finding, Promise, calls_of,
 };
 
-/// A request that does not reach the service cannot wait for it or fail there. gRPC calls and the fetches of a cache have no fallback.
+/// A request that does not reach the service cannot wait for it or fail there. gRPC calls and the
+/// fetches of a cache have no fallback.
 pub(super) fn passes_over(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
     let call = calls_of(ledger, arrival)
         .into_iter()

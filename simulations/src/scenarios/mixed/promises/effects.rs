@@ -1,4 +1,5 @@
-//! Checks that each route feature has its effect on responses, regardless of the route's other features.
+//! Checks that each route feature has its effect on responses, regardless of the route's other
+//! features.
 
 use super::{
     super::{
@@ -97,12 +98,14 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
     Some(Finding::of(ledger, call, promise, symptom, evidence.into()))
 }
 
-/// Whether a shared cache may store the response if it does not recognise the credential, such as a cookie or a key (RFC 9111, section 3).
+/// Whether a shared cache may store the response if it does not recognise the credential, such as a
+/// cookie or a key (RFC 9111, section 3).
 fn may_be_shared(answer: &Answer) -> bool {
     !answer.cache_control.contains("private") && !answer.cache_control.contains("no-store")
 }
 
-/// Checks that a request without the load balancer's cookie gets one with an endpoint's response, and that a returned cookie is kept.
+/// Checks that a request without the load balancer's cookie gets one with an endpoint's response,
+/// and that a returned cookie is kept.
 pub(super) fn of_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call)
         .filter(|(answer, route)| answer.status == 200 && route.has("service.cookie"))?;
@@ -143,7 +146,8 @@ pub(super) fn of_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding
     ))
 }
 
-/// Checks that a request which is repeated with the same id at the same node is treated as the same queued message.
+/// Checks that a request which is repeated with the same id at the same node is treated as the same
+/// queued message.
 pub(super) fn of_message_id(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call).filter(|(_, route)| route.has("enqueue.id"))?;
     let first = &ledger.calls[call.case];

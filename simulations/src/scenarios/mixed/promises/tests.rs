@@ -1,4 +1,5 @@
-//! Tests each invariant check with one recorded run that passes it, and one that differs in a single detail and fails it.
+//! Tests each invariant check with one recorded run that passes it, and one that differs in a
+//! single detail and fails it.
 
 use super::{
     super::{calls::Answer, ledger::SharedLedger, routes::Role, texts::secret},

@@ -1,6 +1,8 @@
-//! What `shoal backup` has left: its reports for the node, and the backups with which it compares the next one.
+//! What `shoal backup` has left: its reports for the node, and the backups with which it compares
+//! the next one.
 //!
-//! `alone` is a node without a cluster whose state lacks a key of its last complete backup. A later backup has found that loss.
+//! `alone` is a node without a cluster whose state lacks a key of its last complete backup. A later
+//! backup has found that loss.
 
 use super::{
     credentials::status_of_key,

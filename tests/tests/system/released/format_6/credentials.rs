@@ -1,4 +1,5 @@
-//! What callers and operators were given under each of the three peppers, and the records that govern an issuer's tokens.
+//! What callers and operators were given under each of the three peppers, and the records that
+//! govern an issuer's tokens.
 
 use super::{
     assert_has,
@@ -11,11 +12,13 @@ use shoal_tests::{
     wait::eventually,
 };
 
-/// Checks an API key, an imported key, an operator's token and a client secret of each of four clients.
+/// Checks an API key, an imported key, an operator's token and a client secret of each of four
+/// clients.
 pub(super) async fn check_each_kind(region: &Region, node: &Gateway) {
     let stored = &region.expected;
 
-    // Those of `dropped` were removed with the first pepper, and those of `waiting` were stored under the second.
+    // Those of `dropped` were removed with the first pepper, and those of `waiting` were stored
+    // under the second.
     for (client, status) in [
         ("dropped", 401),
         ("moved", 200),

@@ -67,7 +67,8 @@ impl Region {
         }
     }
 
-    /// The file of a member whose `state_dir` has its name. `cluster_keys` are further keys of `[cluster]`.
+    /// The file of a member whose `state_dir` has its name. `cluster_keys` are further keys of
+    /// `[cluster]`.
     pub(super) fn configuration(&self, name: &str, cluster_keys: &str) -> String {
         let own = self.addresses[name];
         let first = self.addresses["eu-1"];
@@ -173,7 +174,8 @@ pub(super) async fn until_problem(node: &Gateway, kind: &str, part: &str) {
     );
 }
 
-/// An issuer that publishes `key`, and for which each opaque token is active and is the name of its client.
+/// An issuer that publishes `key`, and for which each opaque token is active and is the name of its
+/// client.
 async fn issuer(key: Value) -> Origin {
     Origin::start(move |exchange| {
         let key = key.clone();

@@ -21,7 +21,8 @@ const IDS: [&str; 5] = [
     "x-amzn-trace-id",
 ];
 
-/// Returns a hash of all that the service is told, except ids. `None` if the decision belongs to a connection, as with NTLM.
+/// Returns a hash of all that the service is told, except ids. `None` if the decision belongs to a
+/// connection, as with NTLM.
 pub(super) fn key(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Option<Digest> {
     if signs_in_connection(&asked.headers) || asked.private.get().is_some() {
         return None;

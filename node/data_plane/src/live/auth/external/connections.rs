@@ -1,4 +1,5 @@
-//! Sends a check to an external authorization service, over the same kind of pool as requests to endpoints.
+//! Sends a check to an external authorization service, over the same kind of pool as requests to
+//! endpoints.
 
 use super::{BODY_MAX, ExternalAuthRequest};
 use crate::outbound::{
@@ -24,7 +25,8 @@ use std::{
 pub(super) const EXCHANGES_MAX: usize = 512;
 
 pub(super) const POOL: PoolPolicy = PoolPolicy {
-    // A connection with a Windows login stays open for its caller, so idle callers could use up any limit on connections.
+    // A connection with a Windows login stays open for its caller, so idle callers could use up any
+    // limit on connections.
     max_connections: usize::MAX,
     counts_streams: true,
     max_idle: 64,
@@ -48,10 +50,11 @@ pub(super) enum CheckError {
     Body(#[source] Box<dyn Error + Send + Sync>),
 }
 
-/// Sends a request, whose URI has only a path and a query. At most `BODY_MAX` plus one bytes of the response body are read.
+/// Sends a request, whose URI has only a path and a query. At most `BODY_MAX` plus one bytes of the
+/// response body are read.
 ///
-/// The request may arrive twice: it is repeated if a reused connection is lost, because the service can close an idle connection at any
-/// moment. This function has no timeout.
+/// The request may arrive twice: it is repeated if a reused connection is lost, because the service
+/// can close an idle connection at any moment. This function has no timeout.
 pub(super) async fn send(
     upstream: &Arc<Upstream>,
     request: &Request<Bytes>,

@@ -4,7 +4,8 @@ use super::{BODY_MAX, connections::CheckError};
 use crate::outbound::http_client::HttpClientError;
 use http::{StatusCode, uri::InvalidUri};
 
-/// Why an authorization service has not decided about a request. In the messages, "it" is that service.
+/// Why an authorization service has not decided about a request. In the messages, "it" is that
+/// service.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ExternalAuthError {
     #[error("the caller's path is too long to append to its URL")]

@@ -1,5 +1,5 @@
-//! External authorisation over gRPC, by `Check` of Envoy's `envoy.service.auth.v3.Authorization`. Unless noted otherwise, it behaves as in
-//! Envoy.
+//! External authorisation over gRPC, by `Check` of Envoy's `envoy.service.auth.v3.Authorization`.
+//! Unless noted otherwise, it behaves as in Envoy.
 
 use super::{
     ExternalAccept, ExternalAuthError, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse,
@@ -118,7 +118,8 @@ fn accept(ok: OkHttpResponse) -> Result<ExternalAccept, ExternalAuthError> {
     for option in ok.headers {
         let is_unsaid = option.append.is_none() && option.append_action == 0;
         edits.push(match edit(option)? {
-            // Several values of one name are all meant. The first replaces what the caller has sent.
+            // Several values of one name are all meant. The first replaces what the caller has
+            // sent.
             HeaderEdit::Add(name, value)
                 if is_unsaid
                     && !edits

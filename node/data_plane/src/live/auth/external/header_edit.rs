@@ -37,7 +37,8 @@ impl HeaderEdit {
     }
 }
 
-/// Applies an external service's header edits in order, skipping those for headers that only shoal may write.
+/// Applies an external service's header edits in order, skipping those for headers that only shoal
+/// may write.
 pub(crate) fn edit_headers(headers: &mut HeaderMap, edits: Vec<HeaderEdit>) {
     for edit in edits
         .into_iter()

@@ -1,8 +1,9 @@
-//! External authorization over HTTP. The check is a GET request without a body, which carries the caller's headers and describes the
-//! original request. A 2xx response allows the request. Any other response is returned to the caller, except for errors of the
-//! authorization service itself.
+//! External authorization over HTTP. The check is a GET request without a body, which carries the
+//! caller's headers and describes the original request. A 2xx response allows the request. Any
+//! other response is returned to the caller, except for errors of the authorization service itself.
 //!
-//! A service written for Envoy reads the method, host and path from the check request itself, and only status 200 allows the request.
+//! A service written for Envoy reads the method, host and path from the check request itself, and
+//! only status 200 allows the request.
 
 use super::{
     BODY_MAX, ExternalAccept, ExternalAuthError, ExternalAuthRequest, HeaderEdit, Judgement,
@@ -16,8 +17,8 @@ use bytes::Bytes;
 use config::{ExternalAuthPolicy, ExternalAuthProtocol, RequestDetail};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
 
-/// Request headers that are not sent to the authorisation service unless the configuration lists them. They describe the body, which is not
-/// sent, or would make the service answer 304 or 206.
+/// Request headers that are not sent to the authorisation service unless the configuration lists
+/// them. They describe the body, which is not sent, or would make the service answer 304 or 206.
 const UNSENT: [HeaderName; 12] = [
     header::CONTENT_TYPE,
     header::CONTENT_ENCODING,
@@ -33,7 +34,8 @@ const UNSENT: [HeaderName; 12] = [
     header::EXPECT,
 ];
 
-/// Request headers that the authorization service never gets, because they would change the host or the framing of the check.
+/// Request headers that the authorization service never gets, because they would change the host or
+/// the framing of the check.
 const NEVER_SENT: [HeaderName; 3] = [
     header::HOST,
     header::CONTENT_LENGTH,
@@ -44,10 +46,12 @@ const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// The `X-Forwarded-*` headers that shoal has written. The authorization service gets them even if `request_headers` omits them.
+/// The `X-Forwarded-*` headers that shoal has written. The authorization service gets them even if
+/// `request_headers` omits them.
 const ORIGIN: [HeaderName; 3] = [X_FORWARDED_FOR, X_FORWARDED_PROTO, X_FORWARDED_HOST];
 
-/// The headers that are passed on to the caller from a response in which the authorization service refuses the request.
+/// The headers that are passed on to the caller from a response in which the authorization service
+/// refuses the request.
 const REFUSAL: [HeaderName; 7] = [
     header::LOCATION,
     header::WWW_AUTHENTICATE,
@@ -106,7 +110,8 @@ pub(super) fn request(
     request
 }
 
-/// Builds the authorization request as Envoy does: with the caller's method and host, and the caller's path after `prefix`.
+/// Builds the authorization request as Envoy does: with the caller's method and host, and the
+/// caller's path after `prefix`.
 pub(super) fn envoy_request(
     policy: &ExternalAuthPolicy,
     prefix: &str,
@@ -134,7 +139,8 @@ fn text(text: &str) -> HeaderValue {
 }
 
 impl ExternalAuthRequest<'_> {
-    /// Returns the URL of the caller's request. It has no scheme and host if the request names no host.
+    /// Returns the URL of the caller's request. It has no scheme and host if the request names no
+    /// host.
     fn url(&self) -> String {
         match self.host {
             "" => self.path_and_query.to_string(),
@@ -142,13 +148,14 @@ impl ExternalAuthRequest<'_> {
         }
     }
 
-    /// Whether the request is a browser navigation, whose user could log in. A script or an API client needs the 401 instead of a login
-    /// page.
+    /// Whether the request is a browser navigation, whose user could log in. A script or an API
+    /// client needs the 401 instead of a login page.
     fn is_navigation(&self) -> bool {
         let value = |name: &str| self.headers.get(name).map(HeaderValue::as_bytes);
         match value("sec-fetch-mode") {
             Some(mode) => mode == b"navigate",
-            // Browsers leave it out where the page has no TLS. Scripts ask for `*/*` unless they say otherwise.
+            // Browsers leave it out where the page has no TLS. Scripts ask for `*/*` unless they
+            // say otherwise.
             None => {
                 let accepts_html = value("accept").is_some_and(|accept| {
                     accept
@@ -187,8 +194,9 @@ pub(super) fn judge(
     Ok(Err(refuse(policy, asked, answer)))
 }
 
-/// Converts the headers of a response in which the authorization service accepts a request into header edits. The edits append all of the
-/// service's values, because the caller's own headers of these names are always removed.
+/// Converts the headers of a response in which the authorization service accepts a request into
+/// header edits. The edits append all of the service's values, because the caller's own headers of
+/// these names are always removed.
 fn accept(policy: &ExternalAuthPolicy, answer: &HeaderMap) -> ExternalAccept {
     let adding = |names: &[HeaderName]| {
         let values = |name: &HeaderName| {
@@ -243,7 +251,8 @@ fn refuse(
     }
 }
 
-/// Returns the login URL to which the caller is redirected, instead of getting a 401 that says nothing about how to log in.
+/// Returns the login URL to which the caller is redirected, instead of getting a 401 that says
+/// nothing about how to log in.
 fn login(
     policy: &ExternalAuthPolicy,
     asked: &ExternalAuthRequest<'_>,
@@ -257,7 +266,8 @@ fn login(
     if &**login == "{location}" {
         return answer.headers.get(header::LOCATION).cloned();
     }
-    // A browser asks for the password itself if the service wants `Basic` or the like. It cannot answer `Bearer`.
+    // A browser asks for the password itself if the service wants `Basic` or the like. It cannot
+    // answer `Bearer`.
     let is_bearer = |challenge: &HeaderValue| {
         challenge
             .as_bytes()
@@ -278,7 +288,8 @@ fn login(
         request_target::push_encoded(&mut escaped, text);
         escaped
     };
-    // oauth2-proxy refuses to return to a path with `//` anywhere in it. In a query, the escape means the same.
+    // oauth2-proxy refuses to return to a path with `//` anywhere in it. In a query, the escape
+    // means the same.
     let path = match asked.path_and_query.split_once('?') {
         Some((path, query)) => format!("{path}?{}", query.replace('/', "%2F")),
         None => asked.path_and_query.to_string(),

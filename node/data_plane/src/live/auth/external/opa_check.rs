@@ -1,7 +1,9 @@
-//! External authorization through the REST API of Open Policy Agent (OPA): a POST request with an `input` document to the URL of a rule.
+//! External authorization through the REST API of Open Policy Agent (OPA): a POST request with an
+//! `input` document to the URL of a rule.
 //!
-//! OPA answers 200 whether the rule allows or denies, so only the `result` field decides. An undefined rule denies the request. The input
-//! and the result have the same format as in OPA's Envoy plugin, so that the same policies work.
+//! OPA answers 200 whether the rule allows or denies, so only the `result` field decides. An
+//! undefined rule denies the request. The input and the result have the same format as in OPA's
+//! Envoy plugin, so that the same policies work.
 
 use super::{
     BODY_MAX, ExternalAccept, ExternalAuthError, ExternalAuthRequest, HeaderEdit, Judgement,
@@ -99,7 +101,8 @@ fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value 
     input
 }
 
-/// Reads OPA's decision from its answer. `undefined` is called if there is no result, which is also what a mistyped address gives.
+/// Reads OPA's decision from its answer. `undefined` is called if there is no result, which is also
+/// what a mistyped address gives.
 pub(super) fn judge(
     asked: &ExternalAuthRequest<'_>,
     answer: &HttpResponse,
@@ -217,7 +220,8 @@ fn additions(headers: &HeaderMap) -> impl Iterator<Item = HeaderEdit> {
         .map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone()))
 }
 
-/// Reads headers from a JSON object, or a list of objects, whose members are strings or lists of strings.
+/// Reads headers from a JSON object, or a list of objects, whose members are strings or lists of
+/// strings.
 fn headers(written: &Value) -> Result<HeaderMap, ExternalAuthError> {
     fn entries(value: &Value) -> &[Value] {
         value

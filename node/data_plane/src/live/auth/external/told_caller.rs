@@ -1,11 +1,12 @@
-//! Reads the caller's user name and groups from the response headers of common authentication services, such as oauth2-proxy and Authelia.
+//! Reads the caller's user name and groups from the response headers of common authentication
+//! services, such as oauth2-proxy and Authelia.
 
 use super::ToldCaller;
 use http::{HeaderMap, HeaderName};
 use std::{str, sync::Arc};
 
-/// The headers that name the user, in the order in which they are read: oauth2-proxy, Authelia, forward-auth services for Traefik,
-/// authentik, and oauth2-proxy without `--set-xauthrequest`.
+/// The headers that name the user, in the order in which they are read: oauth2-proxy, Authelia,
+/// forward-auth services for Traefik, authentik, and oauth2-proxy without `--set-xauthrequest`.
 static USER: [HeaderName; 5] = [
     HeaderName::from_static("x-auth-request-user"),
     HeaderName::from_static("remote-user"),

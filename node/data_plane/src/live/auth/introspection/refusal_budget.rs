@@ -1,5 +1,5 @@
-//! Bounds how many unknown tokens an issuer is asked about in vain. A call is charged before it is sent, and refunded if the token is
-//! valid, so valid tokens are not limited.
+//! Bounds how many unknown tokens an issuer is asked about in vain. A call is charged before it is
+//! sent, and refunded if the token is valid, so valid tokens are not limited.
 
 use std::{
     net::IpAddr,
@@ -9,7 +9,8 @@ use std::{
 /// Networks share this many budgets, by their hash.
 const NETWORKS: usize = 1_024;
 
-/// The time in which one call is earned, and how many can be saved up: for a network, and for all callers.
+/// The time in which one call is earned, and how many can be saved up: for a network, and for all
+/// callers.
 const OF_NETWORK: (Duration, u32) = (Duration::from_millis(100), 100);
 const OF_ALL: (Duration, u32) = (Duration::from_millis(10), 500);
 

@@ -1,7 +1,8 @@
 //! Redeems each refresh token only once, however many requests present it on however many nodes.
 //!
-//! One cluster member calls the issuer on behalf of all nodes, and keeps the result for requests that still carry the old cookie. A refresh
-//! runs in its own task: if it were cancelled with its request, the new token would be lost.
+//! One cluster member calls the issuer on behalf of all nodes, and keeps the result for requests
+//! that still carry the old cookie. A refresh runs in its own task: if it were cancelled with its
+//! request, the new token would be lost.
 
 use super::{GrantError, LiveLogin, LoginError};
 use crate::outbound::Outbound;
@@ -17,15 +18,19 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// How long the result of a token refresh is kept. The response with the new cookie may never have arrived.
+/// How long the result of a token refresh is kept. The response with the new cookie may never have
+/// arrived.
 const RESULT_KEPT: Duration = Duration::from_secs(10 * 60);
-/// The duration from which an OAuth token refresh counts as slow. The requests that waited for a slow refresh may have ended without its
-/// result, so the result is kept for as long as the session can last.
+/// The duration from which an OAuth token refresh counts as slow. The requests that waited for a
+/// slow refresh may have ended without its result, so the result is kept for as long as the session
+/// can last.
 const SLOW: Duration = Duration::from_secs(1);
-/// How long a token refresh that failed because the issuer was down is remembered. The session does not retry meanwhile.
+/// How long a token refresh that failed because the issuer was down is remembered. The session does
+/// not retry meanwhile.
 const FAILURE_KEPT: Duration = Duration::from_secs(10);
 
-/// The memory limit for the cached results of OAuth token refreshes. Beyond it, the results that would expire first are dropped.
+/// The memory limit for the cached results of OAuth token refreshes. Beyond it, the results that
+/// would expire first are dropped.
 const BYTES_MAX: usize = 32 << 20;
 const ENTRY_BYTES: usize = 512;
 
@@ -36,7 +41,8 @@ pub(crate) struct RefreshRequest {
     /// The issuer of the tokens. Nodes may have different issuers under one provider name.
     pub(crate) issuer: String,
     pub(crate) session: u64,
-    /// Distinguishes successive refreshes of a session if the issuer does not rotate the refresh token.
+    /// Distinguishes successive refreshes of a session if the issuer does not rotate the refresh
+    /// token.
     pub(crate) round: u32,
     pub(crate) subject: String,
     pub(crate) token: String,
@@ -44,14 +50,16 @@ pub(crate) struct RefreshRequest {
 
 /// Access to the cluster member that refreshes a login session's tokens on behalf of all nodes.
 pub(crate) trait RefreshingMember: Send + Sync {
-    /// Has the chosen member refresh a session, and returns its result as JSON. `None` if that member is this node or lacks the provider.
+    /// Has the chosen member refresh a session, and returns its result as JSON. `None` if that
+    /// member is this node or lacks the provider.
     fn refresh<'a>(
         &'a self,
         order: &'a RefreshRequest,
     ) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>>;
 }
 
-/// A running or finished refresh of a login session's tokens, with its start time and a channel for its result.
+/// A running or finished refresh of a login session's tokens, with its start time and a channel for
+/// its result.
 #[derive(Clone)]
 pub(crate) struct Refresh {
     pub(crate) began: Instant,
@@ -135,8 +143,9 @@ impl Table {
 }
 
 impl LiveLogin {
-    /// Starts an OAuth token refresh, or returns the running or finished one that this node has for this refresh token. `member` reaches
-    /// the cluster member that refreshes for all nodes; without it, this node contacts the issuer itself.
+    /// Starts an OAuth token refresh, or returns the running or finished one that this node has for
+    /// this refresh token. `member` reaches the cluster member that refreshes for all nodes;
+    /// without it, this node contacts the issuer itself.
     pub(crate) fn refresh(
         self: &Arc<Self>,
         order: RefreshRequest,

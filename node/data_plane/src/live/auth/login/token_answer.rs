@@ -1,6 +1,8 @@
-//! Parses the response of an OAuth token endpoint, and classifies an error as either a refusal by the issuer or an outage.
+//! Parses the response of an OAuth token endpoint, and classifies an error as either a refusal by
+//! the issuer or an outage.
 //!
-//! Issuers differ in how they refuse a refresh token: Dex says `invalid_request`, Auth0 answers 403, and Glewlwyd sends no body.
+//! Issuers differ in how they refuse a refresh token: Dex says `invalid_request`, Auth0 answers
+//! 403, and Glewlwyd sends no body.
 
 use crate::outbound::upstream_credentials::token_lifetime;
 use actors::credentials::session::Grant;
@@ -9,7 +11,8 @@ use http::StatusCode;
 use serde_json::{Value, json};
 use std::time::SystemTime;
 
-/// The shortest token lifetime that is assumed, in seconds. A token that expires sooner is not refreshed more often.
+/// The shortest token lifetime that is assumed, in seconds. A token that expires sooner is not
+/// refreshed more often.
 const LIFETIME_MIN: u64 = 5;
 
 /// The OAuth grant type of a token request.
@@ -46,8 +49,8 @@ impl TokenAnswer {
         self.members[name].as_str().filter(|text| !text.is_empty())
     }
 
-    /// Reads the OAuth tokens from a token endpoint's response. The result has no user claims yet. Azure AD B2C sends no access token
-    /// unless a scope names an API.
+    /// Reads the OAuth tokens from a token endpoint's response. The result has no user claims yet.
+    /// Azure AD B2C sends no access token unless a scope names an API.
     pub(super) fn grant(&self, kind: GrantKind, wall: SystemTime) -> Result<Grant, TokenFault> {
         if !self.status.is_success()
             || self
@@ -92,7 +95,8 @@ impl TokenAnswer {
         }
     }
 
-    /// Describes an answer without tokens for operators. An issuer may repeat what it was sent, so `secrets` are taken out.
+    /// Describes an answer without tokens for operators. An issuer may repeat what it was sent, so
+    /// `secrets` are taken out.
     pub(super) fn describe<'a>(&self, secrets: impl Iterator<Item = &'a str>) -> String {
         let said: String = ["error", "error_description"]
             .into_iter()

@@ -1,8 +1,10 @@
-//! Tracks the results of this node's recent OAuth token requests, to decide whether to report a login provider's problem to operators.
+//! Tracks the results of this node's recent OAuth token requests, to decide whether to report a
+//! login provider's problem to operators.
 
 use std::time::{Duration, Instant};
 
-/// How long the issuer's refusal of the client credentials is reported if no further token request is made.
+/// How long the issuer's refusal of the client credentials is reported if no further token request
+/// is made.
 const REFUSAL_KEPT: Duration = Duration::from_secs(60 * 60);
 const OUTAGE_KEPT: Duration = Duration::from_secs(5 * 60);
 
@@ -35,7 +37,8 @@ impl TokenHealth {
         self.failures = 0;
     }
 
-    /// Returns why the token issuer has refused shoal's OAuth client credentials, if it has done so within `REFUSAL_KEPT`.
+    /// Returns why the token issuer has refused shoal's OAuth client credentials, if it has done so
+    /// within `REFUSAL_KEPT`.
     pub fn client_refusal(&self, now: Instant) -> Option<&str> {
         self.client_refusal
             .as_ref()
@@ -43,8 +46,8 @@ impl TokenHealth {
             .map(|(_, why)| why.as_str())
     }
 
-    /// Returns why OAuth token refreshes keep failing. `None` if they do not, or if the issuer refuses shoal's client credentials, which is
-    /// reported separately.
+    /// Returns why OAuth token refreshes keep failing. `None` if they do not, or if the issuer
+    /// refuses shoal's client credentials, which is reported separately.
     pub fn outage(&self, now: Instant) -> Option<&str> {
         let (at, why) = self.last_failure.as_ref()?;
         (self.failures >= FAILURES_MIN
@@ -54,7 +57,8 @@ impl TokenHealth {
     }
 }
 
-/// Returns the first line of an error, shortened. Entra ID adds lines with ids that differ in each answer.
+/// Returns the first line of an error, shortened. Entra ID adds lines with ids that differ in each
+/// answer.
 fn first_line(text: &str) -> String {
     text.lines()
         .next()

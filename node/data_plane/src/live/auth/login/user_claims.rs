@@ -17,8 +17,8 @@ use serde_json::{Map, Value};
 type ClaimMap = Map<String, Value>;
 
 impl LiveLogin {
-    /// Adds the claims from the ID token and the UserInfo endpoint to the result of an OpenID Connect login. Fails unless all of them can
-    /// be obtained.
+    /// Adds the claims from the ID token and the UserInfo endpoint to the result of an OpenID
+    /// Connect login. Fails unless all of them can be obtained.
     pub(super) async fn add_claims_of_login(
         &self,
         grant: &mut Grant,
@@ -47,8 +47,8 @@ impl LiveLogin {
         Ok(())
     }
 
-    /// Adds the available user claims to the result of an OAuth token refresh, whose old refresh token is already spent. `Err` if the
-    /// issuer's answer ends the session.
+    /// Adds the available user claims to the result of an OAuth token refresh, whose old refresh
+    /// token is already spent. `Err` if the issuer's answer ends the session.
     pub(super) async fn add_claims_of_refresh(
         &self,
         grant: &mut Grant,
@@ -102,7 +102,8 @@ impl LiveLogin {
         Ok(())
     }
 
-    /// Merges the claims of the ID token and of the user info into the grant. If both have a claim, the ID token wins.
+    /// Merges the claims of the ID token and of the user info into the grant. If both have a claim,
+    /// the ID token wins.
     fn add_all(
         &self,
         grant: &mut Grant,
@@ -135,7 +136,8 @@ impl LiveLogin {
         }
     }
 
-    /// Adds the granted scopes as the claim `scope`. An answer without `scope` grants all requested ones (RFC 6749, section 5.1).
+    /// Adds the granted scopes as the claim `scope`. An answer without `scope` grants all requested
+    /// ones (RFC 6749, section 5.1).
     fn with_scope(&self, mut claims: ClaimMap, answer: &TokenAnswer) -> ClaimMap {
         claims.insert(
             "scope".into(),
@@ -180,7 +182,8 @@ impl LiveLogin {
         Ok(claims)
     }
 
-    /// Fetches the user's claims from the user info endpoint. Returns `None` if that endpoint is not asked.
+    /// Fetches the user's claims from the user info endpoint. Returns `None` if that endpoint is
+    /// not asked.
     async fn user_info(
         &self,
         grant: &Grant,

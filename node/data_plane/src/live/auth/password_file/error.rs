@@ -11,7 +11,8 @@ pub struct PasswordFileError {
     pub(super) source: PasswordLineError,
 }
 
-/// What is wrong with a line. The messages follow its number, as in "line 3 has no name before the colon".
+/// What is wrong with a line. The messages follow its number, as in "line 3 has no name before the
+/// colon".
 #[derive(Debug, thiserror::Error)]
 pub enum PasswordLineError {
     #[error("is not UTF-8, in which callers send their names")]

@@ -1,5 +1,5 @@
-//! The MD5-crypt password hash, which Poul-Henning Kamp wrote for FreeBSD, and Apache's variant of it. They differ in their prefix: `$1$`
-//! and `$apr1$`.
+//! The MD5-crypt password hash, which Poul-Henning Kamp wrote for FreeBSD, and Apache's variant of
+//! it. They differ in their prefix: `$1$` and `$apr1$`.
 
 use super::password_hash::is_equal;
 use md5::{Digest, Md5};
@@ -22,7 +22,8 @@ pub(super) struct Md5Crypt {
 }
 
 impl Md5Crypt {
-    /// Parses the `SALT$HASH` part of an MD5-crypt password hash. `magic` is the prefix before it, `$apr1$` or `$1$`.
+    /// Parses the `SALT$HASH` part of an MD5-crypt password hash. `magic` is the prefix before it,
+    /// `$apr1$` or `$1$`.
     pub(super) fn parse(magic: &'static str, text: &str) -> Option<Self> {
         let (salt, hash) = text.split_once('$')?;
         let hash: [u8; 22] = hash.as_bytes().try_into().ok()?;

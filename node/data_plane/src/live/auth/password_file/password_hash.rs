@@ -7,7 +7,8 @@ use bcrypt::HashParts;
 use config::Secret;
 use sha_crypt::{Params, PasswordHashRef, PasswordVerifier, ShaCrypt};
 
-/// The highest bcrypt cost that is accepted, which is the most that `htpasswd -C` writes. Each check then takes some seconds.
+/// The highest bcrypt cost that is accepted, which is the most that `htpasswd -C` writes. Each
+/// check then takes some seconds.
 const BCRYPT_COST_MAX: u32 = 17;
 
 /// The limit on the rounds of SHA-crypt. Each check then takes some seconds.
@@ -100,8 +101,8 @@ fn check_cost(what: &'static str, cost: u32, max: u32) -> Result<(), PasswordLin
     }
 }
 
-/// Returns the number of rounds of a SHA-crypt hash such as `$5$rounds=5000$SALT$HASH`. `None` if it is malformed, or `HASH` does not have
-/// `length` characters.
+/// Returns the number of rounds of a SHA-crypt hash such as `$5$rounds=5000$SALT$HASH`. `None` if
+/// it is malformed, or `HASH` does not have `length` characters.
 fn sha_rounds(text: &str, length: usize) -> Option<u32> {
     let fields: Vec<&str> = PasswordHashRef::new(text)
         .ok()?

@@ -23,7 +23,8 @@ fn attempt(login: &str) -> LoginAttempt {
     LoginAttempt::parse(&basic(login), "staff", FROM).expect("a name and a password")
 }
 
-/// Checks a login as a request does, first in the cache and then by hashing, but on the current thread.
+/// Checks a login as a request does, first in the cache and then by hashing, but on the current
+/// thread.
 fn check(file: &PasswordFile, login: &str) -> Result<String, PasswordRefusal> {
     let (login, throttle) = (attempt(login), LoginThrottle::default());
     let checked = file
@@ -32,7 +33,8 @@ fn check(file: &PasswordFile, login: &str) -> Result<String, PasswordRefusal> {
     checked.map(|identity| identity.client.name.to_string())
 }
 
-/// Passwords and their hashes, made with `htpasswd -nb` of Apache 2.4 and `openssl passwd` 3.0 unless another source is noted.
+/// Passwords and their hashes, made with `htpasswd -nb` of Apache 2.4 and `openssl passwd` 3.0
+/// unless another source is noted.
 const HASHES: &[(&str, &str)] = &[
     (
         "a:b ü",

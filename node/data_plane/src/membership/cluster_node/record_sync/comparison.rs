@@ -1,7 +1,8 @@
-//! One comparison of replicated records with a peer: it fetches what the peer has and this node lacks.
+//! One comparison of replicated records with a peer: it fetches what the peer has and this node
+//! lacks.
 //!
-//! It goes through the hash tree a few branches at a time, and merges each reply at once. So a comparison that follows a failed one skips
-//! what has arrived.
+//! It goes through the hash tree a few branches at a time, and merges each reply at once. So a
+//! comparison that follows a failed one skips what has arrived.
 
 use super::{
     ClusterNode, PAGE_PREFIX,
@@ -128,8 +129,8 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// Fetches all records of the hash tree leaves in which this node has none: every leaf for a new node. Returns the leaves that still
-    /// differ.
+    /// Fetches all records of the hash tree leaves in which this node has none: every leaf for a
+    /// new node. Returns the leaves that still differ.
     async fn fetch_leaves(&mut self, mut missing: BTreeMap<u16, u128>) -> Result<Vec<u16>, String> {
         let mut differing = Vec::new();
         while !missing.is_empty() {
@@ -151,7 +152,8 @@ impl Comparison<'_> {
                 .await;
             missing = still;
             if !brought {
-                // These leaves have changed meanwhile, or contain records that this node has removed or refuses.
+                // These leaves have changed meanwhile, or contain records that this node has
+                // removed or refuses.
                 differing.extend(
                     asked
                         .into_iter()
@@ -208,8 +210,8 @@ impl Comparison<'_> {
     }
 }
 
-/// Returns how many of the requested replicated records the peer has gone through, given the last one that it sent: a reply may be too
-/// small for all. If it sent none, it has none of them.
+/// Returns how many of the requested replicated records the peer has gone through, given the last
+/// one that it sent: a reply may be too small for all. If it sent none, it has none of them.
 fn count_answered(asked: &[RecordId], last: Option<RecordId>) -> usize {
     last.and_then(|last| asked.iter().rposition(|id| *id == last))
         .map_or(asked.len(), |at| at + 1)

@@ -1,4 +1,5 @@
-//! Waits until other members have stored a change of a replicated record, and learns from them which nodes will never get it.
+//! Waits until other members have stored a change of a replicated record, and learns from them
+//! which nodes will never get it.
 
 use super::{super::peer_handler::HOPS, ClusterNode, PAGE_PREFIX};
 use crate::records::ReplicatedRecords;
@@ -12,7 +13,8 @@ use cluster::{
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-/// The reply at this path is a byte that says whether the member has stored a record, and a line for each node that it refuses.
+/// The reply at this path is a byte that says whether the member has stored a record, and a line
+/// for each node that it refuses.
 pub(in super::super) const CONFIRMATION_PATH: &str = "/record-confirmation";
 
 /// How long a cluster member that seems to be down has to confirm that it has a replicated record.
@@ -21,7 +23,8 @@ const GONE_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Interval at which a cluster member is asked whether it has received a replicated record.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// How many cluster members are asked at the same time whether they have received a replicated record.
+/// How many cluster members are asked at the same time whether they have received a replicated
+/// record.
 const ASKED_AT_ONCE: usize = 64;
 
 pub struct Confirmations {
@@ -46,7 +49,8 @@ impl ClusterNode {
             .values()
             .filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
         let others = others.filter(|member| !region || member.info.region == view.region);
-        // A member that is gone for this node may still respond by way of another one, and then it does so quickly.
+        // A member that is gone for this node may still respond by way of another one, and then it
+        // does so quickly.
         let patience = |seen| {
             if matches!(seen, MemberLiveness::Gone { .. }) {
                 within.min(GONE_WAIT_MAX)

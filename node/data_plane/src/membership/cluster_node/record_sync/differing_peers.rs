@@ -1,4 +1,5 @@
-//! Decides with which peer this node compares its replicated records next, and keeps track of the peers whose records it lacks.
+//! Decides with which peer this node compares its replicated records next, and keeps track of the
+//! peers whose records it lacks.
 
 use cluster::replica::RecordRefusal;
 use std::{
@@ -7,16 +8,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long the root hash of a peer's replicated records may differ from ours before they are compared. A batch may still be in transit.
+/// How long the root hash of a peer's replicated records may differ from ours before they are
+/// compared. A batch may still be in transit.
 pub(super) const UNDER_WAY: Duration = Duration::from_millis(250);
 
 /// Delay before a failed comparison of replicated records with a peer is repeated.
 const COMPARE_AGAIN: Duration = Duration::from_secs(1);
 
-/// How long after the first peer has reported the root hash of its replicated records all other peers are assumed to have done so.
+/// How long after the first peer has reported the root hash of its replicated records all other
+/// peers are assumed to have done so.
 const ALL_PEERS_REPORT: Duration = Duration::from_secs(1);
 
-/// Delay before records that this node has refused are fetched again. A clock may have been corrected.
+/// Delay before records that this node has refused are fetched again. A clock may have been
+/// corrected.
 const REFUSED_AGAIN: Duration = Duration::from_secs(30);
 
 /// Shorter comparisons follow each other whenever records change all the time.
@@ -29,13 +33,16 @@ pub(in super::super) struct Compared {
     pub(in super::super) refusal: Option<RecordRefusal>,
 }
 
-/// The peers whose replicated records differ from this node's, according to the root of their hash tree.
+/// The peers whose replicated records differ from this node's, according to the root of their hash
+/// tree.
 #[derive(Default)]
 pub(super) struct DifferingPeers {
-    /// For each peer whose replicated records differ from this node's: their root hash, and since when it has differed.
+    /// For each peer whose replicated records differ from this node's: their root hash, and since
+    /// when it has differed.
     peers: BTreeMap<Arc<str>, (u128, Instant)>,
-    /// The root hashes of this node's and the peer's replicated records after a comparison that brought no new ones. One node may have
-    /// removed or refused a record that the other still has, and comparing again would change nothing.
+    /// The root hashes of this node's and the peer's replicated records after a comparison that
+    /// brought no new ones. One node may have removed or refused a record that the other still has,
+    /// and comparing again would change nothing.
     in_vain: BTreeMap<Arc<str>, (u128, u128)>,
     /// The peers whose last comparison has failed or brought refused records, each with the reason.
     failures: BTreeMap<Arc<str>, String>,
@@ -56,8 +63,8 @@ impl DifferingPeers {
         }
     }
 
-    /// Removes and returns a peer whose root hash of the replicated records has differed from `ours` for at least `UNDER_WAY`, with that
-    /// hash.
+    /// Removes and returns a peer whose root hash of the replicated records has differed from
+    /// `ours` for at least `UNDER_WAY`, with that hash.
     pub(super) fn due(&mut self, ours: u128, now: Instant) -> Option<(Arc<str>, u128)> {
         // The missing records may have come from another peer meanwhile.
         self.peers.retain(|_, (theirs, _)| *theirs != ours);
@@ -106,7 +113,8 @@ impl DifferingPeers {
         self.failures.remove(peer);
     }
 
-    /// Lets all peers be compared again, because records expire by the hour. This also drops the entries of peers that have left.
+    /// Lets all peers be compared again, because records expire by the hour. This also drops the
+    /// entries of peers that have left.
     pub(super) fn begin_hour(&mut self) {
         self.in_vain.clear();
     }
@@ -127,8 +135,8 @@ impl DifferingPeers {
             .chain(long.map(|(peer, _)| (peer, "they are still being fetched")))
     }
 
-    /// Whether this node has the replicated records of all peers that have sent their root hash, and has waited long enough for the other
-    /// peers to do so.
+    /// Whether this node has the replicated records of all peers that have sent their root hash,
+    /// and has waited long enough for the other peers to do so.
     pub(super) fn is_settled(&self, now: Instant) -> bool {
         self.is_idle()
             && self

@@ -1,4 +1,5 @@
-//! The internal API by which peers compare and fetch this node's replicated records, and its encodings.
+//! The internal API by which peers compare and fetch this node's replicated records, and its
+//! encodings.
 
 use crate::records::ReplicatedRecords;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -17,7 +18,8 @@ const VERSIONS_MAX: usize = 2 << 20;
 /// The limit on hash tree leaves or replicated records that one request asks a peer for.
 pub(super) const ASKED_MAX: usize = 256;
 
-/// Answers a peer's request to compare or fetch replicated records. `None` if the request is unknown or malformed.
+/// Answers a peer's request to compare or fetch replicated records. `None` if the request is
+/// unknown or malformed.
 pub(in super::super) async fn page(
     records: &Arc<ReplicatedRecords>,
     world: &dyn World,
@@ -82,7 +84,8 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
     })
 }
 
-/// The bytes of one entry in a list of record versions: the record's id and the first eight bytes of its version.
+/// The bytes of one entry in a list of record versions: the record's id and the first eight bytes
+/// of its version.
 const VERSION_LENGTH: usize = 24;
 
 pub(super) fn decode_versions(bytes: &[u8]) -> Vec<(RecordId, u64)> {

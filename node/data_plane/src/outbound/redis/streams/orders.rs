@@ -1,4 +1,5 @@
-//! Admin commands for a queue in Redis: counting, listing, replaying, deleting and moving its entries.
+//! Admin commands for a queue in Redis: counting, listing, replaying, deleting and moving its
+//! entries.
 
 use super::{READ_MAX, RedisQueue, SCRIPTS, Source, Streams, message_of};
 use crate::queues::{
@@ -7,7 +8,8 @@ use crate::queues::{
 use api::queues::DeadLetter;
 use redis::RedisError;
 
-/// An entry of a queue's Redis stream: its id, why its delivery has failed if it is a dead letter, and its message.
+/// An entry of a queue's Redis stream: its id, why its delivery has failed if it is a dead letter,
+/// and its message.
 type VisitedEntry = (String, String, BrokerMessage);
 
 fn failed(error: RedisError) -> String {
@@ -83,7 +85,8 @@ impl RedisQueue<'_> {
         .map_err(failed)
     }
 
-    /// Deletes all currently waiting messages, or only the message `id`. A message that a node has already read may still be delivered.
+    /// Deletes all currently waiting messages, or only the message `id`. A message that a node has
+    /// already read may still be delivered.
     pub async fn remove_waiting(
         &self,
         id: Option<MessageId>,
@@ -108,8 +111,8 @@ impl RedisQueue<'_> {
         Ok(())
     }
 
-    /// Runs an operator's command to list, replay or discard dead letters, and returns them for a list command. Dead letters that arrive
-    /// meanwhile are not affected.
+    /// Runs an operator's command to list, replay or discard dead letters, and returns them for a
+    /// list command. Dead letters that arrive meanwhile are not affected.
     pub async fn command_dead_letters(
         &self,
         order: DeadLetterCommand,

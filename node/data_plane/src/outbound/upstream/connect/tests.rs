@@ -1,4 +1,5 @@
-//! Tests which addresses a service defined in a configuration document may connect to. The network is mocked, so no sockets are opened.
+//! Tests which addresses a service defined in a configuration document may connect to. The network
+//! is mocked, so no sockets are opened.
 
 use super::*;
 use crate::{outbound::upstream::Upstreams, world::address_guard::ConnectingPart};
@@ -14,7 +15,8 @@ use std::{
     time::SystemTime,
 };
 
-/// A mock network that resolves every name to one address, and records connection attempts instead of connecting.
+/// A mock network that resolves every name to one address, and records connection attempts instead
+/// of connecting.
 struct NotingWorld {
     address: IpAddr,
     asked: Mutex<Vec<SocketAddr>>,
@@ -82,7 +84,8 @@ impl ConfigSource for OwnFile {
 
 const SERVICE: &str = "[service.orders]\nendpoints = [\"http://orders.example:9901\"]";
 
-/// Builds a configuration that defines the test service in the document `orders`, with `allow` as its `[[config.allow]]` entry.
+/// Builds a configuration that defines the test service in the document `orders`, with `allow` as
+/// its `[[config.allow]]` entry.
 fn with_document(allow: &str) -> GatewayConfig {
     let own = OwnFile(format!(
         "[node]\nstate_dir = \"/s\"\n[config]\nsource = \"cluster\"\n[[config.allow]]\n{allow}"
@@ -101,8 +104,9 @@ fn with_document(allow: &str) -> GatewayConfig {
         .expect("no error")
 }
 
-/// Returns whether a connection is attempted if the service's host name resolves to `address`, in three cases: the name is resolved while
-/// connecting, it was resolved in advance, or `address` is the fallback address.
+/// Returns whether a connection is attempted if the service's host name resolves to `address`, in
+/// three cases: the name is resolved while connecting, it was resolved in advance, or `address` is
+/// the fallback address.
 async fn attempts(gateway: GatewayConfig, address: &str) -> [bool; 3] {
     let (gateway, upstreams) = (Arc::new(gateway), Upstreams::default());
     let world = NotingWorld {

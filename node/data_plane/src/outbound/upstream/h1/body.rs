@@ -1,4 +1,5 @@
-//! Decodes the body of a response, which ends after a length, after its last chunk, or with the connection (RFC 9112, sections 6 and 7).
+//! Decodes the body of a response, which ends after a length, after its last chunk, or with the
+//! connection (RFC 9112, sections 6 and 7).
 
 use bytes::{Buf as _, Bytes};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -12,7 +13,8 @@ const EXTENSIONS_MAX: usize = 16 * 1024;
 const TRAILERS_MAX: usize = 16 * 1024;
 const TRAILER_FIELDS_MAX: usize = 64;
 
-/// The decoder of an HTTP/1.1 response body: how the body is delimited, and how much of it is still to come.
+/// The decoder of an HTTP/1.1 response body: how the body is delimited, and how much of it is still
+/// to come.
 #[derive(Debug)]
 pub(super) enum BodyDecoder {
     Done,
@@ -76,8 +78,8 @@ impl BodyDecoder {
         }
     }
 
-    /// Decodes the next frame from `bytes`. `None` means that the body is complete or that more bytes are needed. Bytes that are left when
-    /// the body is complete do not belong to it.
+    /// Decodes the next frame from `bytes`. `None` means that the body is complete or that more
+    /// bytes are needed. Bytes that are left when the body is complete do not belong to it.
     pub(super) fn decode(&mut self, bytes: &mut Bytes) -> Result<Option<Frame<Bytes>>, BodyError> {
         match self {
             Self::Done => Ok(None),
@@ -135,7 +137,8 @@ enum ChunkedState {
         value: u64,
         digits: u32,
     },
-    /// After the digits of a chunk size, where only white space may come before the rest of the line.
+    /// After the digits of a chunk size, where only white space may come before the rest of the
+    /// line.
     Space {
         value: u64,
     },
@@ -186,7 +189,8 @@ impl ChunkedDecoder {
         }
     }
 
-    /// Reads the end of the body if it arrived together with the last data, so that this frame is known to be the last.
+    /// Reads the end of the body if it arrived together with the last data, so that this frame is
+    /// known to be the last.
     fn read_last_chunk(&mut self, bytes: &mut Bytes) -> Result<(), BodyError> {
         if self.state == ChunkedState::DataEnd && **bytes == *b"\r\n0\r\n\r\n" {
             for byte in std::mem::take(bytes) {
@@ -279,7 +283,8 @@ impl ChunkedDecoder {
         })
     }
 
-    /// Parses the trailers, if there are any. Fields that must not be trailers are skipped (RFC 9110, section 6.5.1).
+    /// Parses the trailers, if there are any. Fields that must not be trailers are skipped (RFC
+    /// 9110, section 6.5.1).
     fn parse_trailers(&mut self) -> Result<Option<HeaderMap>, BodyError> {
         let lines = std::mem::take(&mut self.trailers);
         let mut fields = [httparse::EMPTY_HEADER; TRAILER_FIELDS_MAX];

@@ -19,23 +19,26 @@ use std::{error::Error, fmt, mem::MaybeUninit, time::Duration};
 /// The maximum number of fields in a response.
 pub(crate) const RESPONSE_FIELDS_MAX: usize = 1_000;
 
-/// The number of header fields that are parsed on the stack. A head with more is parsed again, with a table on the heap.
+/// The number of header fields that are parsed on the stack. A head with more is parsed again, with
+/// a table on the heap.
 const USUAL_FIELDS: usize = 200;
 
-/// The spare capacity of a response's header map, for the headers that shoal adds to most responses: the request id, and what is left of
-/// the rate limits.
+/// The spare capacity of a response's header map, for the headers that shoal adds to most
+/// responses: the request id, and what is left of the rate limits.
 const ADDED_ROOM: usize = 3;
 
 /// The head of a request as it is sent to an endpoint.
 pub(crate) struct RequestHead<'a> {
     pub(crate) method: &'a Method,
     pub(crate) path: &'a PathAndQuery,
-    /// If set, these bytes are sent as they are in place of the request's path. They do not include the query.
+    /// If set, these bytes are sent as they are in place of the request's path. They do not include
+    /// the query.
     pub(crate) raw_path: Option<&'a [u8]>,
     /// If set, these bytes are sent unchanged in place of the request's query string.
     pub(crate) query: Option<&'a [u8]>,
     pub(crate) host: &'a HeaderValue,
-    /// The request headers to send. Those for the host and the body's length are skipped; both are written from the other fields.
+    /// The request headers to send. Those for the host and the body's length are skipped; both are
+    /// written from the other fields.
     pub(crate) headers: &'a HeaderMap,
     /// The headers that shoal adds. `None` if they are among `headers`.
     pub(crate) added: Option<AddedHeaders<'a>>,
@@ -68,8 +71,8 @@ impl RequestHead<'_> {
         }
     }
 
-    /// Selects the framing for a body of `length` bytes. `Content-Length: 0` is sent only for methods that expect a body (RFC 9110, section
-    /// 8.6), or if the caller has sent that header.
+    /// Selects the framing for a body of `length` bytes. `Content-Length: 0` is sent only for
+    /// methods that expect a body (RFC 9110, section 8.6), or if the caller has sent that header.
     pub(super) fn framing(&self, length: Option<u64>) -> Framing {
         let expects_body = matches!(*self.method, Method::POST | Method::PUT | Method::PATCH);
         match length {
@@ -80,7 +83,8 @@ impl RequestHead<'_> {
         }
     }
 
-    /// Writes the request head to `out`. Returns whether the request authenticates its connection, as with NTLM.
+    /// Writes the request head to `out`. Returns whether the request authenticates its connection,
+    /// as with NTLM.
     pub(super) fn write(&self, mut framing: Framing, out: &mut Vec<u8>) -> bool {
         out.extend_from_slice(self.method.as_str().as_bytes());
         out.push(b' ');
@@ -171,11 +175,13 @@ pub(crate) enum ResponseHeadError {
     TooLarge,
     /// Too many interim responses.
     Interim,
-    /// The response switches protocols although the request did not ask for it, or switches to a protocol that carries HTTP.
+    /// The response switches protocols although the request did not ask for it, or switches to a
+    /// protocol that carries HTTP.
     Upgrade,
     /// `Content-Length` is not a number, or there are several.
     Length,
-    /// `Transfer-Encoding` is not `chunked`, or is combined with a length, or is used with HTTP/1.0, which does not have it.
+    /// `Transfer-Encoding` is not `chunked`, or is combined with a length, or is used with
+    /// HTTP/1.0, which does not have it.
     Encoding,
 }
 
@@ -210,8 +216,9 @@ struct BodyLengthFields {
 }
 
 impl BodyLengthFields {
-    /// Notes what one response header says about the body's length or the connection, and returns whether to keep the header. Those that
-    /// concern only this connection would be removed from the response anyway.
+    /// Notes what one response header says about the body's length or the connection, and returns
+    /// whether to keep the header. Those that concern only this connection would be removed from
+    /// the response anyway.
     fn read(&mut self, name: &HeaderName, value: &[u8]) -> Result<bool, ResponseHeadError> {
         match name.as_str() {
             "content-length" => {
@@ -262,8 +269,8 @@ fn read_length(value: &[u8]) -> Option<u64> {
     value.iter().try_fold(0, append)
 }
 
-/// Parses a header name. The names that many responses have are recognised as they are usually written, which saves changing them to
-/// lower case.
+/// Parses a header name. The names that many responses have are recognised as they are usually
+/// written, which saves changing them to lower case.
 fn field_name(written: &str) -> Option<HeaderName> {
     match written {
         "Date" | "date" => Some(header::DATE),
@@ -296,8 +303,8 @@ fn field_name(written: &str) -> Option<HeaderName> {
 
 /// Parses the head at the beginning of `bytes`.
 ///
-/// The end of the body is determined as in RFC 9112, section 6.3. Errors that this section allows a recipient to repair are refused here,
-/// because the caller's parser might repair them differently.
+/// The end of the body is determined as in RFC 9112, section 6.3. Errors that this section allows a
+/// recipient to repair are refused here, because the caller's parser might repair them differently.
 pub(super) fn parse(
     bytes: &Bytes,
     expectation: ResponseExpectation,
@@ -364,7 +371,8 @@ pub(super) fn parse(
         Some(length) => BodyDecoder::length(length),
         None => BodyDecoder::UntilClose,
     };
-    // The endpoint may send the body that it announced although a 204 has none. It would be taken for the next response.
+    // The endpoint may send the body that it announced although a 204 has none. It would be taken
+    // for the next response.
     let may_have_extra_body = status == StatusCode::NO_CONTENT
         && (length_fields.chunked || length_fields.length.is_some_and(|length| length > 0));
     let persistent = !length_fields.close
@@ -399,7 +407,8 @@ pub(super) fn parse(
     }))
 }
 
-/// Parses an interim response for a caller that accepts them. Returns `None` if a field is malformed.
+/// Parses an interim response for a caller that accepts them. Returns `None` if a field is
+/// malformed.
 pub(super) fn read_interim(bytes: &Bytes) -> Option<Response<()>> {
     let mut fields = [httparse::EMPTY_HEADER; USUAL_FIELDS];
     let mut read = httparse::Response::new(&mut fields);

@@ -1,16 +1,18 @@
-//! Reads from a response how long the endpoint keeps an idle connection open: `Keep-Alive: timeout=5, max=100`.
+//! Reads from a response how long the endpoint keeps an idle connection open:
+//! `Keep-Alive: timeout=5, max=100`.
 //!
-//! A request that is sent while the endpoint closes the connection is lost, and a POST must not be sent again. So a connection is not
-//! reused shortly before its timeout. The field has no standard; it is parsed as Apache, Node and nginx write it.
+//! A request that is sent while the endpoint closes the connection is lost, and a POST must not be
+//! sent again. So a connection is not reused shortly before its timeout. The field has no standard;
+//! it is parsed as Apache, Node and nginx write it.
 
 use std::time::Duration;
 
-/// An idle connection is no longer reused this long before the endpoint's `Keep-Alive` timeout, so that a request arrives before the
-/// endpoint closes it.
+/// An idle connection is no longer reused this long before the endpoint's `Keep-Alive` timeout, so
+/// that a request arrives before the endpoint closes it.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Parses a `Keep-Alive` header into how long the connection may be idle and still be reused; zero if it must not be reused. `None` if the
-/// header has no known parameter.
+/// Parses a `Keep-Alive` header into how long the connection may be idle and still be reused; zero
+/// if it must not be reused. `None` if the header has no known parameter.
 pub(super) fn idle_max(value: &[u8]) -> Option<Duration> {
     let mut shortest = None;
     for parameter in value.split(|byte| matches!(byte, b',' | b';')) {
@@ -33,7 +35,8 @@ pub(super) fn idle_max(value: &[u8]) -> Option<Duration> {
     shortest
 }
 
-/// Parses a decimal number, which may be quoted. A number that is too large becomes the largest one.
+/// Parses a decimal number, which may be quoted. A number that is too large becomes the largest
+/// one.
 fn number(text: &[u8]) -> Option<u64> {
     let text = text.trim_ascii();
     let bare = text

@@ -14,15 +14,16 @@ use tokio::io::AsyncReadExt as _;
 /// The maximum size of one read, in bytes.
 const READ_MAX: usize = 128 * 1024;
 
-/// The largest read that is copied, in bytes. Larger pieces keep the memory that they were read into. Smaller ones are copied, so that they
-/// do not keep the whole buffer alive.
+/// The largest read that is copied, in bytes. Larger pieces keep the memory that they were read
+/// into. Smaller ones are copied, so that they do not keep the whole buffer alive.
 const COPIED_MAX: usize = 8 * 1024;
 
 thread_local! {
-    /// The buffer for reads from endpoints. All connections of the thread share it, and use it one at a time.
+    /// The buffer for reads from endpoints. All connections of the thread share it, and use it one
+    /// at a time.
     static BUFFER: RefCell<BytesMut> = RefCell::default();
-    /// The thread's buffer for small reads from endpoints, one at a time. Most are sent on before the next is read, so this memory stays in
-    /// the CPU cache.
+    /// The thread's buffer for small reads from endpoints, one at a time. Most are sent on before
+    /// the next is read, so this memory stays in the CPU cache.
     static PIECE: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(COPIED_MAX));
 }
 

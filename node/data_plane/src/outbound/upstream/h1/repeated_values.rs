@@ -1,19 +1,19 @@
-//! Reuses header values, such as `Date`, that are usually the same as in the previous response. Comparing a value takes a quarter of the
-//! time of validating and constructing it again.
+//! Reuses header values, such as `Date`, that are usually the same as in the previous response.
+//! Comparing a value takes a quarter of the time of validating and constructing it again.
 
 use http::{HeaderName, HeaderValue, header};
 use std::cell::RefCell;
 
-/// The longest response header value that is cached for the next response, in bytes. A longer one, such as a multipart `Content-Type` with
-/// its boundary, is unlikely to come again.
+/// The longest response header value that is cached for the next response, in bytes. A longer one,
+/// such as a multipart `Content-Type` with its boundary, is unlikely to come again.
 const LENGTH_MAX: usize = 64;
 
 thread_local! {
     static LAST: RefCell<[Option<HeaderValue>; 3]> = const { RefCell::new([None, None, None]) };
 }
 
-/// Returns the value of a `Date`, `Server` or `Content-Type` header, reusing this thread's last one if the bytes are equal. `None` for
-/// other headers, and for invalid or overlong values.
+/// Returns the value of a `Date`, `Server` or `Content-Type` header, reusing this thread's last one
+/// if the bytes are equal. `None` for other headers, and for invalid or overlong values.
 #[inline]
 pub(super) fn value(name: &HeaderName, bytes: &[u8]) -> Option<HeaderValue> {
     let place = [

@@ -1,4 +1,5 @@
-//! Writes a request to an endpoint: its head, then its body as it arrives, in as few writes as possible.
+//! Writes a request to an endpoint: its head, then its body as it arrives, in as few writes as
+//! possible.
 
 use super::{
     body::may_trail,
@@ -16,7 +17,8 @@ use std::{
 };
 use tokio::io::AsyncWrite as _;
 
-/// The largest buffer for writing request heads that a connection keeps for its next request, in bytes.
+/// The largest buffer for writing request heads that a connection keeps for its next request, in
+/// bytes.
 const KEPT_MAX: usize = 4 * 1024;
 
 #[derive(Default)]
@@ -24,7 +26,8 @@ pub(super) struct RequestWriter {
     step: WriteStep,
     framing: Option<Framing>,
     upload: Option<UploadBody>,
-    /// The request head or a chunk's size line. It is written first, then `piece` (data) and `tail` (the end of the chunk).
+    /// The request head or a chunk's size line. It is written first, then `piece` (data) and `tail`
+    /// (the end of the chunk).
     front: Vec<u8>,
     written: usize,
     piece: Bytes,
@@ -40,10 +43,12 @@ enum WriteStep {
     /// There is no request to write, or all of it has been written.
     #[default]
     Complete,
-    /// The request head is being written, together with the part of the body that has already arrived.
+    /// The request head is being written, together with the part of the body that has already
+    /// arrived.
     Head,
     Body,
-    /// The whole request is written, but has yet to be flushed, because TLS may still buffer some of it.
+    /// The whole request is written, but has yet to be flushed, because TLS may still buffer some
+    /// of it.
     Flush,
     /// Writing the request has failed. Holds the error until it is taken.
     Failed(Option<io::Error>),
@@ -52,7 +57,8 @@ enum WriteStep {
 }
 
 impl RequestWriter {
-    /// Prepares a request for writing. Returns whether it authenticates its connection, as with NTLM.
+    /// Prepares a request for writing. Returns whether it authenticates its connection, as with
+    /// NTLM.
     pub(super) fn begin(&mut self, head: &RequestHead<'_>, upload: UploadBody) -> bool {
         let framing = head.framing(upload.size_hint().exact());
         self.front.clear();
@@ -208,7 +214,8 @@ impl RequestWriter {
         Ok(Poll::Ready(false))
     }
 
-    /// Writes the buffered bytes of the request (head, body data and chunk framing) to the connection until none are left.
+    /// Writes the buffered bytes of the request (head, body data and chunk framing) to the
+    /// connection until none are left.
     fn poll_drain(&mut self, stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.front.len() || !self.piece.is_empty() || !self.tail.is_empty() {
             let front = &self.front[self.written..];
@@ -244,7 +251,8 @@ impl RequestWriter {
     }
 }
 
-/// Returns the trailer names that the `Trailer` header announces. Other trailers are dropped, which RFC 9110, section 6.5.2 allows.
+/// Returns the trailer names that the `Trailer` header announces. Other trailers are dropped, which
+/// RFC 9110, section 6.5.2 allows.
 fn announced(headers: &HeaderMap) -> Vec<HeaderName> {
     let names = headers
         .get_all(TRAILER)

@@ -16,10 +16,12 @@ use tokio::time::{Sleep, sleep};
 
 pub(in super::super) struct SilenceWatch {
     stage: Silence,
-    /// The end of the stage, and the number of reads at its beginning. A busy connection sets this timer once per stage, not per request.
+    /// The end of the stage, and the number of reads at its beginning. A busy connection sets this
+    /// timer once per stage, not per request.
     timer: Option<Pin<Box<Sleep>>>,
     reads: usize,
-    /// The endpoint's successes when it became suspected. If more follow, only this connection is stalled.
+    /// The endpoint's successes when it became suspected. If more follow, only this connection is
+    /// stalled.
     successes: u64,
     reporter: SuspectReporter,
     endpoint: Arc<EndpointState>,

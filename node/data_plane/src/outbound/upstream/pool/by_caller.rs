@@ -1,5 +1,5 @@
-//! Connection pooling for endpoints that use the PROXY protocol. A connection is reused only for the caller named in its PROXY header, or
-//! only for the node's own requests.
+//! Connection pooling for endpoints that use the PROXY protocol. A connection is reused only for
+//! the caller named in its PROXY header, or only for the node's own requests.
 //!
 //! When the pool is full, an idle connection of another caller is closed to make room.
 
@@ -19,7 +19,8 @@ use std::{
 };
 
 impl Upstream {
-    /// Returns an open upstream connection whose PROXY header named `caller`. `None` as `caller` stands for the node itself.
+    /// Returns an open upstream connection whose PROXY header named `caller`. `None` as `caller`
+    /// stands for the node itself.
     pub(crate) fn lease_open_for(
         &self,
         caller: Option<CallerAddresses>,
@@ -51,8 +52,8 @@ impl Upstream {
         None
     }
 
-    /// Opens an upstream connection whose PROXY header names `caller`. If the pool is full of busy connections, waits for one to become
-    /// unused.
+    /// Opens an upstream connection whose PROXY header names `caller`. If the pool is full of busy
+    /// connections, waits for one to become unused.
     pub(crate) async fn lease_for(
         &self,
         caller: Option<CallerAddresses>,
@@ -60,7 +61,8 @@ impl Upstream {
         purpose: ConnectionPurpose,
         within: Duration,
     ) -> Result<PooledConnection, ConnectError> {
-        // Otherwise the connections of callers that have gone would keep those of others out of the pool.
+        // Otherwise the connections of callers that have gone would keep those of others out of the
+        // pool.
         if self.pool_counts().idle >= self.bounds.idle.load(Relaxed) {
             self.close_unused();
         }

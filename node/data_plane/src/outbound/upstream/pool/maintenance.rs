@@ -1,5 +1,5 @@
-//! Maintenance of a pool, which its actor runs about once a second: it counts connections, closes idle ones and opens some in advance.
-//! Requests use none of this.
+//! Maintenance of a pool, which its actor runs about once a second: it counts connections, closes
+//! idle ones and opens some in advance. Requests use none of this.
 
 use super::{PooledH2, Retirement, TICK, Upstream, lock};
 use crate::outbound::upstream::{
@@ -39,14 +39,16 @@ impl Upstream {
         self.bounds.set(&policy);
     }
 
-    /// Retires the endpoint: returned connections are closed, and requests in flight may go on for `within`.
+    /// Retires the endpoint: returned connections are closed, and requests in flight may go on for
+    /// `within`.
     pub(crate) fn retire(&self, now: Instant, within: Duration) {
         let mut retired = lock(&self.retired);
         let Retirement {
             since,
             within: before,
         } = *retired.get_or_insert(Retirement { since: now, within });
-        // An endpoint may be retired twice: first its address disappears, then its service. The shorter time applies.
+        // An endpoint may be retired twice: first its address disappears, then its service. The
+        // shorter time applies.
         let within = before.min(now.saturating_duration_since(since) + within);
         *retired = Some(Retirement { since, within });
         drop(retired);
@@ -81,8 +83,8 @@ impl Upstream {
         }
     }
 
-    /// Closes idle connections that match `reap`, that the endpoint is about to close, or that it has closed. The oldest are first in their
-    /// list.
+    /// Closes idle connections that match `reap`, that the endpoint is about to close, or that it
+    /// has closed. The oldest are first in their list.
     pub(crate) fn close_idle(&self, mut reap: ReapCriteria) {
         let now = self.tick.load(Relaxed);
         let mut cx = Context::from_waker(Waker::noop());
@@ -106,7 +108,8 @@ impl Upstream {
             }
             drop(list);
         }
-        // An HTTP/2 connection that is removed here gets no new streams, and closes after its last one.
+        // An HTTP/2 connection that is removed here gets no new streams, and closes after its last
+        // one.
         lock(&self.h2_connections).retain_mut(
             |PooledH2 {
                  connection,
@@ -123,8 +126,8 @@ impl Upstream {
         );
     }
 
-    /// Opens a connection for the pool before a request needs it, unless the endpoint gets a PROXY header. Returns `false` if connecting
-    /// failed or the pool is full.
+    /// Opens a connection for the pool before a request needs it, unless the endpoint gets a PROXY
+    /// header. Returns `false` if connecting failed or the pool is full.
     pub(crate) async fn open_idle(&self, world: &Arc<dyn World>, within: Duration) -> bool {
         // No caller could use a connection whose PROXY header is written already.
         if self.target.proxy_protocol.is_some() {

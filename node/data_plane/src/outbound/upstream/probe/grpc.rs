@@ -1,5 +1,5 @@
-//! Encodes and decodes `grpc.health.v1.Health/Check`: a request with one string, a response with one number. Generated code would be a
-//! hundred times as long.
+//! Encodes and decodes `grpc.health.v1.Health/Check`: a request with one string, a response with
+//! one number. Generated code would be a hundred times as long.
 
 use super::{ProbeError, ProbeReply, USER_AGENT};
 use crate::{outbound::http_client::HttpResponse, protocol::grpc_prefix::GrpcPrefix};
@@ -53,7 +53,8 @@ pub(super) fn read(response: &HttpResponse) -> Result<ProbeReply<'static>, Probe
     Ok(ProbeReply::Grpc { status, serving })
 }
 
-/// Decodes `HealthCheckResponse { ServingStatus status = 1 }`. A missing field is 0; other fields are skipped.
+/// Decodes `HealthCheckResponse { ServingStatus status = 1 }`. A missing field is 0; other fields
+/// are skipped.
 fn decode_response(body: &[u8]) -> Option<u32> {
     let prefix = GrpcPrefix::decode(body)?;
     let mut rest = body[GrpcPrefix::SIZE..].get(..prefix.length)?;

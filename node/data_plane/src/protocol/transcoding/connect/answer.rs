@@ -1,4 +1,5 @@
-//! Encodes Connect protocol responses: messages, errors with the names of their codes, and the envelope that ends a stream.
+//! Encodes Connect protocol responses: messages, errors with the names of their codes, and the
+//! envelope that ends a stream.
 
 use super::ConnectCall;
 use crate::protocol::transcoding::{
@@ -89,7 +90,8 @@ impl ConnectCall {
         SingleMessage::new(self.message_max, coding)
     }
 
-    /// Converts the gRPC response message of a unary call into the Connect response body: JSON, or the message unchanged.
+    /// Converts the gRPC response message of a unary call into the Connect response body: JSON, or
+    /// the message unchanged.
     pub(crate) fn answer(&self, message: Bytes) -> Result<Bytes, BadAnswer> {
         if self.json.is_none() {
             return Ok(message);
@@ -120,7 +122,8 @@ impl ConnectCall {
     }
 }
 
-/// Translates streamed gRPC response messages into Connect protocol frames (envelopes), each as soon as it has arrived.
+/// Translates streamed gRPC response messages into Connect protocol frames (envelopes), each as
+/// soon as it has arrived.
 pub(crate) struct ConnectStream {
     call: ConnectCall,
     messages: MessageReader,
@@ -128,8 +131,9 @@ pub(crate) struct ConnectStream {
 }
 
 impl ConnectStream {
-    /// Takes bytes of the gRPC response, and returns Connect frames (envelopes). The output of one call is limited, so call it again with
-    /// empty `data` to get the rest. A message that cannot be translated ends the stream with an error.
+    /// Takes bytes of the gRPC response, and returns Connect frames (envelopes). The output of one
+    /// call is limited, so call it again with empty `data` to get the rest. A message that cannot
+    /// be translated ends the stream with an error.
     pub(crate) fn push(&mut self, data: &[u8]) -> Bytes {
         self.messages.push(data);
         let (mut envelopes, mut read) = (Vec::new(), 0);
@@ -166,7 +170,8 @@ impl ConnectStream {
         }
     }
 
-    /// Encodes the last frame (envelope) of the Connect protocol stream. `metadata` is the endpoint's trailers without the gRPC status.
+    /// Encodes the last frame (envelope) of the Connect protocol stream. `metadata` is the
+    /// endpoint's trailers without the gRPC status.
     pub(crate) fn finish(&self, status: Option<GrpcStatus>, metadata: &HeaderMap) -> Bytes {
         let status = match status {
             Some(status) if status.is_ok() && !self.messages.is_empty() => {

@@ -1,4 +1,5 @@
-//! Tests for compiled protobuf descriptor sets: sets that use editions, invalid sets, and sets received through server reflection.
+//! Tests for compiled protobuf descriptor sets: sets that use editions, invalid sets, and sets
+//! received through server reflection.
 
 use super::*;
 use wire::write_bytes;
@@ -55,7 +56,8 @@ fn service(name: &str) -> Vec<u8> {
     )
 }
 
-/// Encodes a descriptor set with one file of this protobuf edition. Each `own_…` field overrides one of the file's features with value 1.
+/// Encodes a descriptor set with one file of this protobuf edition. Each `own_…` field overrides
+/// one of the file's features with value 1.
 fn edition(edition: u64, features: &[u8]) -> Vec<u8> {
     let map = |name: &str, value: &str| {
         let entry = [

@@ -1,4 +1,5 @@
-//! Tests for the paths and queries that real-world protobuf definitions and callers use, and for which gRPC services are exposed.
+//! Tests for the paths and queries that real-world protobuf definitions and callers use, and for
+//! which gRPC services are exposed.
 
 use super::*;
 
@@ -167,7 +168,8 @@ fn a_query_has_entries_of_maps_and_one_member_of_each_oneof() {
     }
 }
 
-/// Returns the paths in the update mask (`FieldMask`) that the gRPC service receives for this request.
+/// Returns the paths in the update mask (`FieldMask`) that the gRPC service receives for this
+/// request.
 fn mask(
     library: &Transcoder,
     method: &Method,

@@ -362,7 +362,8 @@ fn answers_that_do_not_fit_are_refused() {
     assert_eq!(finish(&[0, 0, 0, 0, 2, 0x0a]), Err(BadAnswer::Count));
     assert_eq!(finish(&[0; 10]), Err(BadAnswer::Count));
     assert_eq!(finish(&[]), Err(BadAnswer::Count));
-    // Each `Any` is decoded anew while it is written, so that only a count of ours bounds the stack.
+    // Each `Any` is decoded anew while it is written, so that only a count of ours bounds the
+    // stack.
     let nested = (0..200).fold(Vec::new(), |inner, _| {
         prost_any("/google.protobuf.Any", &inner)
     });

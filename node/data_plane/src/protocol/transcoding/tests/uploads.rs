@@ -43,7 +43,8 @@ fn stream(uploads: &Transcoder, request: &str) -> (GrpcCall, RequestStream) {
     (call, stream.expect("the query fits"))
 }
 
-/// Passes `data` to the stream, or ends the request body if it is `None`, and returns everything that is then forwarded to the endpoint.
+/// Passes `data` to the stream, or ends the request body if it is `None`, and returns everything
+/// that is then forwarded to the endpoint.
 fn sent(stream: &mut RequestStream, data: Option<&[u8]>) -> Result<Vec<u8>, CallRefusal> {
     match data {
         Some(data) => stream.push(Bytes::copy_from_slice(data)),

@@ -18,7 +18,8 @@ impl Fixture {
         Self { records, keyring }
     }
 
-    /// Imports keys from `kong`, and returns what that does to each and how many records it changes.
+    /// Imports keys from `kong`, and returns what that does to each and how many records it
+    /// changes.
     fn import(&self, keys: Value) -> (String, usize) {
         self.import_from("kong", keys).expect("no key is refused")
     }
@@ -167,7 +168,8 @@ fn an_import_prepares_for_the_removal_of_an_old_pepper() {
         .expect("it is held");
     node.records.keys.set_peppers(&node.keyring);
     assert_eq!(node.client_of("abc"), Some("acme".into()));
-    // The new record of the key, the end of the old one, and a record that the other key was revoked.
+    // The new record of the key, the end of the old one, and a record that the other key was
+    // revoked.
     assert_eq!(node.import(keys.clone()), ("renewed revoked".into(), 3));
     assert_eq!(node.import(keys.clone()), ("unchanged revoked".into(), 0));
     node.keyring

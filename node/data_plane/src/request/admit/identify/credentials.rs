@@ -1,7 +1,9 @@
-//! Extracts each authentication provider's credential from a request, and decides which credentials are forwarded to the endpoint.
+//! Extracts each authentication provider's credential from a request, and decides which credentials
+//! are forwarded to the endpoint.
 //!
-//! A provider checks its header, then its query parameter, then its cookie. Only the provider that accepts the caller decides whether its
-//! credential is forwarded. Credentials for the other providers are unverified, so an endpoint must not get them.
+//! A provider checks its header, then its query parameter, then its cookie. Only the provider that
+//! accepts the caller decides whether its credential is forwarded. Credentials for the other
+//! providers are unverified, so an endpoint must not get them.
 
 use super::refusal::{
     IdentityRefusal, UNKNOWN_KEY, password_refusal, session_refusal, token_refusal,
@@ -39,7 +41,8 @@ use std::{borrow::Cow, sync::Arc, time::SystemTime};
 pub(super) struct ShownRequest<'a> {
     pub(super) parts: &'a Parts,
     pub(super) checked: &'a CheckedRequest<'a>,
-    /// The route's CORS policy, which names the other origins whose pages may authenticate by cookie.
+    /// The route's CORS policy, which names the other origins whose pages may authenticate by
+    /// cookie.
     pub(super) cors: Option<&'a CorsPolicy>,
     pub(super) methods: Methods<'a>,
 }
@@ -78,7 +81,8 @@ impl<'a> ShownRequest<'a> {
         }
     }
 
-    /// Returns the request's token for this provider. A credential of another scheme in `Authorization` is for another provider.
+    /// Returns the request's token for this provider. A credential of another scheme in
+    /// `Authorization` is for another provider.
     pub(super) fn token(&self, provider: &LiveProvider) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
         let in_header = match self.single_header(provider) {
             Ok(value) => strip_bearer(value)
@@ -96,7 +100,8 @@ impl<'a> ShownRequest<'a> {
         }
     }
 
-    /// Returns the access token that a provider has accepted. `of_session` is the header in which a login forwards it.
+    /// Returns the access token that a provider has accepted. `of_session` is the header in which a
+    /// login forwards it.
     pub(super) fn accepted_token(
         &self,
         provider: &LiveProvider,
@@ -155,7 +160,8 @@ impl<'a> ShownRequest<'a> {
         .map_err(password_refusal)
     }
 
-    /// Returns the value of the provider's header. Several values are refused, because an endpoint might read another one.
+    /// Returns the value of the provider's header. Several values are refused, because an endpoint
+    /// might read another one.
     fn single_header(&self, provider: &LiveProvider) -> Result<&'a [u8], IdentityRefusal> {
         let name = &provider.provider.header;
         let headers = &self.parts.headers;
@@ -167,8 +173,8 @@ impl<'a> ShownRequest<'a> {
         Ok(first.as_bytes())
     }
 
-    /// Returns the credential in the provider's query parameter, or else in its cookie. Empty values are ignored, because a web page
-    /// without a credential may send them.
+    /// Returns the credential in the provider's query parameter, or else in its cookie. Empty
+    /// values are ignored, because a web page without a credential may send them.
     fn outside_header(&self, provider: &LiveProvider) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
         if let (Some(name), Some(query)) = (&provider.provider.query, self.parts.uri.query()) {
             let mut values =
@@ -196,8 +202,9 @@ impl<'a> ShownRequest<'a> {
         }
     }
 
-    /// Whether the request may authenticate by cookie. Any page can have a browser send its cookies along. CORS keeps the page from reading
-    /// the response, but not from causing a change or from using a WebSocket.
+    /// Whether the request may authenticate by cookie. Any page can have a browser send its cookies
+    /// along. CORS keeps the page from reading the response, but not from causing a change or from
+    /// using a WebSocket.
     fn cookies_count(&self) -> bool {
         let Self {
             parts,
@@ -215,8 +222,9 @@ impl<'a> ShownRequest<'a> {
         !is_linked && is_of_trusted_page(parts, checked, cors)
     }
 
-    /// Returns the edit that puts an accepted token or key into the provider's header for the endpoint. It is needed if the credential may
-    /// have come in a query parameter or cookie, or in a header that is removed because only an external service may set it.
+    /// Returns the edit that puts an accepted token or key into the provider's header for the
+    /// endpoint. It is needed if the credential may have come in a query parameter or cookie, or in
+    /// a header that is removed because only an external service may set it.
     pub(super) fn moved_token(
         &self,
         provider: &LiveProvider,
@@ -263,8 +271,8 @@ impl<'a> ShownRequest<'a> {
     }
 }
 
-/// Checks an accepted caller against the method that an operation or a fallback gives its request. A key may be limited to some methods,
-/// and a cookie counts for a change only from a trusted page.
+/// Checks an accepted caller against the method that an operation or a fallback gives its request.
+/// A key may be limited to some methods, and a cookie counts for a change only from a trusted page.
 pub(in crate::request) fn check_served_method(
     live: &LiveRoute,
     identity: Option<&Identity>,
@@ -305,7 +313,8 @@ pub(in crate::request) fn check_served_method(
     Ok(())
 }
 
-/// Whether the request comes from no untrusted web page: its `Origin` is absent, is the requested host itself, or is named in `cors`.
+/// Whether the request comes from no untrusted web page: its `Origin` is absent, is the requested
+/// host itself, or is named in `cors`.
 pub(in crate::request) fn is_of_trusted_page(
     parts: &Parts,
     checked: &CheckedRequest<'_>,
@@ -315,7 +324,8 @@ pub(in crate::request) fn is_of_trusted_page(
     let names = |origin: &str| {
         cors.is_some_and(|cors| !cors.origins.contains(&CorsOrigin::Any) && cors.allows(origin))
     };
-    // Under `Referrer-Policy: no-referrer`, browsers hide the origin of a form. No page can set `Sec-Fetch-Site`.
+    // Under `Referrer-Policy: no-referrer`, browsers hide the origin of a form. No page can set
+    // `Sec-Fetch-Site`.
     let is_hidden_own = |origin: &str| {
         origin == "null"
             && parts
@@ -380,8 +390,8 @@ fn is_basic(authorization: &[u8]) -> bool {
         .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
 }
 
-/// Whether `origin` is the host that the request is sent to. An https page may call plain http, because a load balancer may have terminated
-/// TLS.
+/// Whether `origin` is the host that the request is sent to. An https page may call plain http,
+/// because a load balancer may have terminated TLS.
 fn is_own_origin(origin: &str, scheme: Scheme, host: &str) -> bool {
     let (authority, usual_port) = match origin.split_once("://") {
         Some(("https", authority)) => (authority, ":443"),
@@ -397,8 +407,8 @@ fn is_own_origin(origin: &str, scheme: Scheme, host: &str) -> bool {
     plain(authority) == plain(host)
 }
 
-/// Removes the caller's headers that only an external authorisation service may set, and applies the header edits of the authentication
-/// providers.
+/// Removes the caller's headers that only an external authorisation service may set, and applies
+/// the header edits of the authentication providers.
 pub(super) fn apply_edits(
     parts: &mut Parts,
     checked: &CheckedRequest<'_>,
@@ -415,8 +425,9 @@ pub(super) fn apply_edits(
     }
 }
 
-/// Removes the credentials that the endpoint does not get. `accepted_by` is the `index` of the provider that has accepted the caller.
-/// Providers in shadow mode leave theirs, because endpoints may still check it.
+/// Removes the credentials that the endpoint does not get. `accepted_by` is the `index` of the
+/// provider that has accepted the caller. Providers in shadow mode leave theirs, because endpoints
+/// may still check it.
 pub(crate) fn remove_credentials(
     headers: &mut HeaderMap,
     live: &LiveRoute,
@@ -425,7 +436,8 @@ pub(crate) fn remove_credentials(
 ) {
     let needs_all = live.route.auth_rule == AuthRule::All;
     let passes_on = |accepting: &AuthProvider, name| {
-        // The endpoint may need what a service has decided by. Beside other providers, a service has no say about their credentials.
+        // The endpoint may need what a service has decided by. Beside other providers, a service
+        // has no say about their credentials.
         let is_service = matches!(accepting.method, AuthMethod::External(_));
         let is_observed = accepting.mode == LimitMode::Shadow
             && !matches!(accepting.method, AuthMethod::Certificate(_));
@@ -463,7 +475,8 @@ pub(crate) fn remove_credentials(
     if !live.places.credential_cookies.is_empty() {
         remove_cookies(headers, &live.places.credential_cookies);
     }
-    // An API key for another route must not reach this endpoint. Other values of that header may be the endpoint's own.
+    // An API key for another route must not reach this endpoint. Other values of that header may be
+    // the endpoint's own.
     let is_key = |value: &HeaderValue| {
         api_keys::contains_api_key(value.as_bytes()) || keys.contains_imported_key(value.as_bytes())
     };
@@ -481,7 +494,8 @@ pub(crate) fn remove_credentials(
     }
 }
 
-/// Whether a value of `Authorization` is of the kind that a provider verifies. Others may be the endpoint's own.
+/// Whether a value of `Authorization` is of the kind that a provider verifies. Others may be the
+/// endpoint's own.
 fn is_for(provider: &AuthProvider, authorization: &[u8]) -> bool {
     match provider.method {
         AuthMethod::ApiKey => strip_bearer(authorization).is_some(),
@@ -495,7 +509,8 @@ fn is_for(provider: &AuthProvider, authorization: &[u8]) -> bool {
     }
 }
 
-/// The query without the parameters that contain credentials of this route, or API keys of another; `None` if it has none of them.
+/// The query without the parameters that contain credentials of this route, or API keys of another;
+/// `None` if it has none of them.
 pub(crate) fn query_without_credentials(
     query: &str,
     live: &LiveRoute,

@@ -1,5 +1,5 @@
-//! Records what authentication providers say about the credentials of a sampled request, and gives the same answers when the request is
-//! replayed to assess a configuration change.
+//! Records what authentication providers say about the credentials of a sampled request, and gives
+//! the same answers when the request is replayed to assess a configuration change.
 
 use super::{
     Attempt, WaitReason,
@@ -21,8 +21,9 @@ use config::{AuthProvider, ClientNames, Route};
 use http::request::Parts;
 use std::sync::Arc;
 
-/// Asks every authentication provider for callers what it can say without waiting, also those that the route does not use: a proposed
-/// configuration may use them. No answer is counted, and no API key is noted as used.
+/// Asks every authentication provider for callers what it can say without waiting, also those that
+/// the route does not use: a proposed configuration may use them. No answer is counted, and no API
+/// key is noted as used.
 pub(in crate::request) fn answers_of_all_providers(
     parts: &Parts,
     checked: &CheckedRequest<'_>,
@@ -137,8 +138,8 @@ fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
     }
 }
 
-/// Replays an authentication provider's recorded answer for a sampled request. An unknown answer leaves the provider waiting, so that the
-/// hooks learn whether the outcome depends on it.
+/// Replays an authentication provider's recorded answer for a sampled request. An unknown answer
+/// leaves the provider waiting, so that the hooks learn whether the outcome depends on it.
 pub(super) fn replay(
     answer: ProviderAnswer,
     provider: &LiveProvider,

@@ -1,5 +1,5 @@
-//! The reasons for which an authentication provider refuses a caller. Also selects which refusal to report if there are several, and builds
-//! the rejection for it.
+//! The reasons for which an authentication provider refuses a caller. Also selects which refusal to
+//! report if there are several, and builds the rejection for it.
 
 use crate::{
     live::{
@@ -22,10 +22,11 @@ pub(super) enum IdentityRefusal {
     NoCredential,
     Unproven(CredentialRefusal),
     Forbidden(AccessDenial),
-    /// There were too many wrong passwords. The caller has to wait this long before another password is checked.
+    /// There were too many wrong passwords. The caller has to wait this long before another
+    /// password is checked.
     Throttled(Duration),
-    /// The credential cannot be checked at the moment: this node is new, or has been cut off for too long to know which keys are revoked,
-    /// or the issuer's keys have not arrived.
+    /// The credential cannot be checked at the moment: this node is new, or has been cut off for
+    /// too long to know which keys are revoked, or the issuer's keys have not arrived.
     Stale,
     /// An external authorisation service has refused the caller with this response.
     External(RefusedResponse),
@@ -89,7 +90,8 @@ impl IdentityRefusal {
         }
     }
 
-    /// Says why the provider does not accept a credential, in none of the caller's words. `None` without one, and for the route's rules.
+    /// Says why the provider does not accept a credential, in none of the caller's words. `None`
+    /// without one, and for the route's rules.
     pub(super) fn fault_of_credential(&self) -> Option<Cow<'static, str>> {
         Some(match self {
             _ if self.is_absent() => return None,
@@ -105,8 +107,8 @@ impl IdentityRefusal {
         })
     }
 
-    /// Whether this refusal is treated as if no credential was sent. That includes the cookie of an ended session, which browsers send
-    /// automatically.
+    /// Whether this refusal is treated as if no credential was sent. That includes the cookie of an
+    /// ended session, which browsers send automatically.
     pub(super) fn is_absent(&self) -> bool {
         matches!(
             self,
@@ -115,8 +117,8 @@ impl IdentityRefusal {
         )
     }
 
-    /// Ranks this refusal by how likely it is that the credential was meant for `provider`. If several providers refuse a request, the
-    /// caller gets the refusal with the highest rank.
+    /// Ranks this refusal by how likely it is that the credential was meant for `provider`. If
+    /// several providers refuse a request, the caller gets the refusal with the highest rank.
     pub(super) fn rank(&self, provider: &LiveProvider) -> u8 {
         let knows_issuer = matches!(
             &provider.provider.method,
@@ -157,8 +159,8 @@ impl IdentityRefusal {
         }
     }
 
-    /// Turns a provider's refusal into a rejection. `providers` are those of the route: a caller without a valid credential learns what
-    /// each of them expects.
+    /// Turns a provider's refusal into a rejection. `providers` are those of the route: a caller
+    /// without a valid credential learns what each of them expects.
     pub(super) fn rejection(
         self,
         provider: &LiveProvider,
@@ -211,7 +213,8 @@ impl IdentityRefusal {
     }
 }
 
-/// Builds the rejection for a caller that fails the route's access rules. A caller whose token lacks a scope is told the required scopes.
+/// Builds the rejection for a caller that fails the route's access rules. A caller whose token
+/// lacks a scope is told the required scopes.
 pub(super) fn forbidden(why: AccessDenial, is_token: bool, access: &AccessRules) -> Rejection {
     if !is_token
         || !matches!(

@@ -1,7 +1,7 @@
 //! Verifies the signature of a webhook's body.
 //!
-//! This is part of authentication, so no limit, cache, queue or action attributes an unverified request to the sender. The body is put back
-//! unchanged, and later steps read it like any other.
+//! This is part of authentication, so no limit, cache, queue or action attributes an unverified
+//! request to the sender. The body is put back unchanged, and later steps read it like any other.
 
 use super::refusal::{IdentityRefusal, signature_refusal};
 use crate::{
@@ -17,10 +17,12 @@ use config::{AuthProvider, SVIX_SIGNATURE};
 use http::{HeaderName, request::Parts};
 use std::{sync::Arc, time::SystemTime};
 
-/// The longest body that is hashed on a worker thread, in bytes. A longer one is hashed on another thread.
+/// The longest body that is hashed on a worker thread, in bytes. A longer one is hashed on another
+/// thread.
 const QUICK_MAX: usize = 128 << 10;
 
-/// Reads the signature headers of a webhook, and refuses what can be refused before the body is read.
+/// Reads the signature headers of a webhook, and refuses what can be refused before the body is
+/// read.
 pub(super) fn read_head(
     verifier: &WebhookVerifier,
     parts: &Parts,
@@ -38,8 +40,9 @@ pub(super) fn read_head(
     Ok(head)
 }
 
-/// Copies the `svix-id` header of a verified webhook to its standard name, `webhook-id`. The webhook then has the same id whether it is
-/// sent with Svix's header names or with the standard ones.
+/// Copies the `svix-id` header of a verified webhook to its standard name, `webhook-id`. The
+/// webhook then has the same id whether it is sent with Svix's header names or with the standard
+/// ones.
 pub(super) fn standard_id(provider: &AuthProvider, parts: &Parts) -> Option<HeaderEdit> {
     provider.headers().find(|name| **name == SVIX_SIGNATURE)?;
     Some(HeaderEdit::AddIfAbsent(

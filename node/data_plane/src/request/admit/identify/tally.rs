@@ -1,7 +1,9 @@
-//! Combines the results of a route's authentication providers according to the route's `auth` setting.
+//! Combines the results of a route's authentication providers according to the route's `auth`
+//! setting.
 //!
-//! With `any` and `optional`, the first provider that accepts the caller decides. With `all`, the first provider that refuses the caller
-//! decides, unless that provider is in shadow mode (a dry run). If all providers are in shadow mode, every caller passes.
+//! With `any` and `optional`, the first provider that accepts the caller decides. With `all`, the
+//! first provider that refuses the caller decides, unless that provider is in shadow mode (a dry
+//! run). If all providers are in shadow mode, every caller passes.
 
 use super::refusal::{IdentityRefusal, forbidden};
 use crate::{live::snapshot::LiveProvider, request::Rejection};
@@ -11,10 +13,11 @@ use std::sync::Arc;
 
 pub(super) struct Tally {
     rule: AuthRule,
-    /// The caller's identity, merged from the authentication providers that have accepted it, and the index of the one that names the
-    /// client.
+    /// The caller's identity, merged from the authentication providers that have accepted it, and
+    /// the index of the one that names the client.
     accepted: Option<(Arc<Identity>, usize)>,
-    /// The authentication failure that is reported to the caller, and the index of the provider that it comes from.
+    /// The authentication failure that is reported to the caller, and the index of the provider
+    /// that it comes from.
     refused: Option<(IdentityRefusal, usize)>,
 }
 
@@ -27,8 +30,8 @@ impl Tally {
         }
     }
 
-    /// Whether each provider's own credential has to meet the route's access rules. With the rule `all`, any of the credentials may meet
-    /// them.
+    /// Whether each provider's own credential has to meet the route's access rules. With the rule
+    /// `all`, any of the credentials may meet them.
     pub(super) fn checks_each(&self) -> bool {
         self.rule != AuthRule::All
     }
@@ -38,7 +41,8 @@ impl Tally {
         self.accepted.as_ref().map(|(identity, _)| identity)
     }
 
-    /// Returns the refusal that the caller would be told so far, if it is that of the provider with the index `place`.
+    /// Returns the refusal that the caller would be told so far, if it is that of the provider with
+    /// the index `place`.
     pub(super) fn refusal_by(&self, place: usize) -> Option<&IdentityRefusal> {
         self.refused
             .as_ref()
@@ -46,7 +50,8 @@ impl Tally {
             .map(|(why, _)| why)
     }
 
-    /// Records the answer of the authentication provider with the index `place`. Returns whether the others can still change the outcome.
+    /// Records the answer of the authentication provider with the index `place`. Returns whether
+    /// the others can still change the outcome.
     pub(super) fn add(
         &mut self,
         providers: &[Arc<LiveProvider>],
@@ -80,7 +85,8 @@ impl Tally {
         }
     }
 
-    /// Returns the caller's identity or its rejection. `Ok(None)` for a caller that passes without being known.
+    /// Returns the caller's identity or its rejection. `Ok(None)` for a caller that passes without
+    /// being known.
     pub(super) fn outcome(
         self,
         providers: &[Arc<LiveProvider>],

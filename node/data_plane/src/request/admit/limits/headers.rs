@@ -72,7 +72,8 @@ impl LimitResult<'_> {
         }
     }
 
-    /// Returns the rate limit headers for the response, or `None` if no limit has given a verdict on the request.
+    /// Returns the rate limit headers for the response, or `None` if no limit has given a verdict
+    /// on the request.
     pub(super) fn fields(&self) -> Option<RateLimitFields> {
         let decision = self.decision.as_ref()?;
         let families = &self.live.route.limit_headers;
@@ -112,8 +113,8 @@ impl LimitResult<'_> {
         })
     }
 
-    /// Returns the headers that Kong's `rate-limiting` plugin would send. Limits with the same time unit share header names; the limit with
-    /// the least remaining comes last, so its values win.
+    /// Returns the headers that Kong's `rate-limiting` plugin would send. Limits with the same time
+    /// unit share header names; the limit with the least remaining comes last, so its values win.
     #[cold]
     fn kong(&self, tightest: &LimitVerdict, wait: Duration) -> Vec<(HeaderName, u64)> {
         let all = [
@@ -142,7 +143,8 @@ impl LimitResult<'_> {
             .collect()
     }
 
-    /// Returns the values of `RateLimit-Policy` and `RateLimit` (draft-ietf-httpapi-ratelimit-headers-11).
+    /// Returns the values of `RateLimit-Policy` and `RateLimit`
+    /// (draft-ietf-httpapi-ratelimit-headers-11).
     fn standard(
         &self,
         tightest: usize,

@@ -1,6 +1,7 @@
-//! Checks rate limits that are counted remotely, by Redis or by the cluster member that owns the limit's key. The request waits for the
-//! reply up to the configured timeout. Without a reply, this node decides from its own counters, unless the limit is configured to deny
-//! requests during a partition.
+//! Checks rate limits that are counted remotely, by Redis or by the cluster member that owns the
+//! limit's key. The request waits for the reply up to the configured timeout. Without a reply, this
+//! node decides from its own counters, unless the limit is configured to deny requests during a
+//! partition.
 
 use super::LimitResult;
 use crate::{
@@ -13,7 +14,8 @@ use cluster::World;
 use config::{PartitionPolicy, StrictMode};
 use std::time::Instant;
 
-/// What can decide a rate limit check: this node's limiter, the cluster member that owns the rate limit key, and Redis.
+/// What can decide a rate limit check: this node's limiter, the cluster member that owns the rate
+/// limit key, and Redis.
 pub(crate) struct LimitDeciders<'a> {
     limiter: &'a Limiter,
     cluster_node: Option<&'a ClusterNode>,
@@ -45,9 +47,9 @@ impl LimitResult<'_> {
         !self.undecided_keys.is_empty()
     }
 
-    /// Checks all rate limits of the route: first those that this node decides, then those that the member owning the key decides, one
-    /// after the other, and then those in Redis. A later limit is not charged if an earlier one refuses, and this node's charges are
-    /// refunded.
+    /// Checks all rate limits of the route: first those that this node decides, then those that the
+    /// member owning the key decides, one after the other, and then those in Redis. A later limit
+    /// is not charged if an earlier one refuses, and this node's charges are refunded.
     pub(crate) async fn decide_remotely(
         &mut self,
         deciders: &LimitDeciders<'_>,
@@ -120,8 +122,8 @@ impl LimitResult<'_> {
     }
 }
 
-/// Asks the cluster member that owns the rate limit key for a decision. This node decides if it is the owner, or if there is no reply and
-/// the limit's policy allows it.
+/// Asks the cluster member that owns the rate limit key for a decision. This node decides if it is
+/// the owner, or if there is no reply and the limit's policy allows it.
 async fn decide_by_owner(
     deciders: &LimitDeciders<'_>,
     check: &LimitCheck<'_>,
@@ -155,7 +157,8 @@ async fn decide_by_owner(
     }
 }
 
-/// Combines remote verdicts, requested at the time `asked`, into a decision, and updates this node's own counters from them.
+/// Combines remote verdicts, requested at the time `asked`, into a decision, and updates this
+/// node's own counters from them.
 fn apply_remote_decision(
     limiter: &Limiter,
     checks: &[LimitCheck<'_>],

@@ -1,5 +1,5 @@
-//! Detects repeated requests to a queue, by an id derived from the caller and its idempotency key, and a checksum of the request as
-//! received. Both are the same on every node and across restarts.
+//! Detects repeated requests to a queue, by an id derived from the caller and its idempotency key,
+//! and a checksum of the request as received. Both are the same on every node and across restarts.
 
 use crate::{
     bodies::json_field,
@@ -21,8 +21,9 @@ pub(super) struct MessageKey {
     pub(super) former: FormerKey,
 }
 
-/// Computes the deduplication key of a request that is to be queued. `body` is that of the caller, before any edit. `None` without an
-/// idempotency key, and for the `Idempotency-Key` of a caller that is not known, which could otherwise suppress the messages of others.
+/// Computes the deduplication key of a request that is to be queued. `body` is that of the caller,
+/// before any edit. `None` without an idempotency key, and for the `Idempotency-Key` of a caller
+/// that is not known, which could otherwise suppress the messages of others.
 pub(super) fn of(
     (forward, body): (&PreparedForward<'_>, &[u8]),
     enqueue: &Enqueue,
@@ -87,7 +88,8 @@ pub(super) fn of(
             hash.as_ref()[at]
         })))
     });
-    // Services and brokers recognise a webhook by its id, and its sender has no credential that changes.
+    // Services and brokers recognise a webhook by its id, and its sender has no credential that
+    // changes.
     let id = if accepted
         .iter()
         .all(|(_, own)| matches!(own.credential, Credential::Webhook(_)))
@@ -117,7 +119,8 @@ pub(super) fn of(
     } else {
         ""
     };
-    // An id in the body names an event, whose other fields its sender may change between two attempts.
+    // An id in the body names an event, whose other fields its sender may change between two
+    // attempts.
     let fingerprint = checksum(
         target
             .into_iter()

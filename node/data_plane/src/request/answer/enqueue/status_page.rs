@@ -1,7 +1,9 @@
-//! Serves the status URL at which a caller polls for the outcome of a request that was queued with `Prefer: respond-async`.
+//! Serves the status URL at which a caller polls for the outcome of a request that was queued with
+//! `Prefer: respond-async`.
 //!
-//! The ticket at the end of the page's path has three parts of 32, 32 and 8 hexadecimal digits: the id of the message, a random number,
-//! and a hash of the name of the node that took the request. A node that does not know the outcome asks all others.
+//! The ticket at the end of the page's path has three parts of 32, 32 and 8 hexadecimal digits: the
+//! id of the message, a random number, and a hash of the name of the node that took the request. A
+//! node that does not know the outcome asks all others.
 
 use crate::{
     cache::key::KeyWriter,
@@ -38,8 +40,9 @@ fn node_hash(name: &str) -> String {
     format!("{:08x}", stable_hash(&[name.as_bytes()]) as u32)
 }
 
-/// Hashes a caller and a ticket (the id in the status URL of a queued request) into the key of that request's delivery state. The key stays
-/// the same when the caller gets a new access token, even with other scopes.
+/// Hashes a caller and a ticket (the id in the status URL of a queued request) into the key of that
+/// request's delivery state. The key stays the same when the caller gets a new access token, even
+/// with other scopes.
 fn key_of(ticket: &str, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> u128 {
     let mut caller = KeyWriter::without_secret();
     cache::write_caller(
@@ -153,7 +156,8 @@ async fn find_state(
     })
 }
 
-/// Merges the delivery states that nodes have reported for a queued request. `None` if no node knows the ticket in its status URL.
+/// Merges the delivery states that nodes have reported for a queued request. `None` if no node
+/// knows the ticket in its status URL.
 fn merge(pages: &[Value]) -> Option<RequestState> {
     let outcomes = pages
         .iter()

@@ -1,4 +1,5 @@
-//! Streams a static file as a response body. Each chunk is read only after the caller has consumed the previous one.
+//! Streams a static file as a response body. Each chunk is read only after the caller has consumed
+//! the previous one.
 
 use super::lookup::OpenFile;
 use crate::{
@@ -20,13 +21,15 @@ use std::{
 };
 use tokio::task::coop;
 
-/// The most bytes of a static file that are read at once. Larger pieces need fewer thread switches, and more memory for each slow caller.
+/// The most bytes of a static file that are read at once. Larger pieces need fewer thread switches,
+/// and more memory for each slow caller.
 pub(super) const PIECE_MAX: u64 = 64 << 10;
 
 /// How long pages that were just read are taken to be in the kernel's cache.
 const CACHED_FOR: Duration = Duration::from_secs(1);
 
-/// Runs blocking disk operations for static files in another thread, with a semaphore that limits how many run at once.
+/// Runs blocking disk operations for static files in another thread, with a semaphore that limits
+/// how many run at once.
 #[derive(Clone)]
 pub(super) struct FileReader {
     world: Arc<dyn World>,
@@ -62,7 +65,8 @@ pub(crate) struct FileBody {
     version: CacheKey,
     left: Range<u64>,
     reader: FileReader,
-    /// The file read in progress. The mutex is never locked: it lets the body be shared between threads, which the future alone does not.
+    /// The file read in progress. The mutex is never locked: it lets the body be shared between
+    /// threads, which the future alone does not.
     reading: Mutex<Option<BoxFuture<'static, io::Result<Vec<u8>>>>>,
 }
 
@@ -85,7 +89,8 @@ impl FileBody {
         SizeHint::with_exact(self.left.end - self.left.start)
     }
 
-    /// Reads the next piece of the file as a body frame. Fails if the file has become shorter, which aborts the response.
+    /// Reads the next piece of the file as a body frame. Fails if the file has become shorter,
+    /// which aborts the response.
     pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -115,7 +120,8 @@ impl FileBody {
         self.file.local()
     }
 
-    /// Returns the next part of the body once the kernel has it in its cache: another thread reads it, unless one has just done so.
+    /// Returns the next part of the body once the kernel has it in its cache: another thread reads
+    /// it, unless one has just done so.
     pub(crate) fn poll_cached_part(
         &mut self,
         cx: &mut Context<'_>,

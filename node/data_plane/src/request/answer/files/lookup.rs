@@ -1,11 +1,13 @@
 //! Maps a request path to a static file, and opens the file.
 //!
-//! After all symbolic links are resolved, the file must be inside the route's directory, and must not be one of the node's own files, which
-//! `live/snapshot/live_files.rs` lists. The directory itself may be a symbolic link. It is resolved again for each request, because
-//! deployments switch versions that way.
+//! After all symbolic links are resolved, the file must be inside the route's directory, and must
+//! not be one of the node's own files, which `live/snapshot/live_files.rs` lists. The directory
+//! itself may be a symbolic link. It is resolved again for each request, because deployments switch
+//! versions that way.
 //!
-//! Those checks block. For a few seconds after them, a worker needs no other thread if the kernel confirms from its memory that the name
-//! still leads to the same place, and that the file there is unchanged.
+//! Those checks block. For a few seconds after them, a worker needs no other thread if the kernel
+//! confirms from its memory that the name still leads to the same place, and that the file there is
+//! unchanged.
 
 use super::{body::PIECE_MAX, spelling::is_as_stored};
 use crate::{
@@ -25,16 +27,19 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-/// The most bytes of a file that are hashed. A larger file is sampled in evenly spaced pieces, and its modification time is hashed too.
+/// The most bytes of a file that are hashed. A larger file is sampled in evenly spaced pieces, and
+/// its modification time is hashed too.
 const DIGESTED_MAX: u64 = 64 << 20;
 
 /// How long the checks of an unchanged file hold.
 const CHECKED_FOR: Duration = Duration::from_secs(5);
 
-/// A file that has changed less than this ago may change again without a new stamp: some file systems count in seconds.
+/// A file that has changed less than this ago may change again without a new stamp: some file
+/// systems count in seconds.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
-/// The start of 1990, since the Unix epoch. Earlier modification times are not used: Nix, buildpacks and npm give all files one such time.
+/// The start of 1990, since the Unix epoch. Earlier modification times are not used: Nix,
+/// buildpacks and npm give all files one such time.
 const REAL_TIMES_BEGIN: Duration = Duration::from_secs(631_152_000);
 
 /// Opens a file by its name in the route's directory.
@@ -43,10 +48,11 @@ type Open<'a> = &'a dyn Fn(&str) -> io::Result<OpenFile>;
 pub(super) struct FileSearch {
     /// The request path in normal form, after the route's rewrite.
     pub(super) path: String,
-    /// Whether a request for a directory may be redirected to the same path with a trailing slash, which requires that the route matches
-    /// that path too.
+    /// Whether a request for a directory may be redirected to the same path with a trailing slash,
+    /// which requires that the route matches that path too.
     pub(super) may_add_slash: bool,
-    /// The codings that the caller accepts, the best first. Empty unless the route has precompressed files.
+    /// The codings that the caller accepts, the best first. Empty unless the route has
+    /// precompressed files.
     pub(super) codings: Vec<ContentCoding>,
     pub(super) route: Arc<Route>,
     pub(super) files: Arc<LiveFiles>,
@@ -58,9 +64,11 @@ pub(super) struct FileSearch {
 }
 
 pub(super) enum Found {
-    /// The opened file, and what its name adds to the request path: a file extension, or the name of the index file.
+    /// The opened file, and what its name adds to the request path: a file extension, or the name
+    /// of the index file.
     File(OpenFile, String),
-    /// A directory with an index file, whose relative links need a slash at the end of the caller's path.
+    /// A directory with an index file, whose relative links need a slash at the end of the caller's
+    /// path.
     Directory,
 }
 
@@ -156,8 +164,8 @@ impl FileSearch {
         }
     }
 
-    /// Opens the best precompressed form of a file, or else the file itself. The original must exist: it decides whether the name is
-    /// served.
+    /// Opens the best precompressed form of a file, or else the file itself. The original must
+    /// exist: it decides whether the name is served.
     fn open_best(&self, open: Open<'_>, name: &str) -> io::Result<OpenFile> {
         let original = open(name)?;
         let compressed = self.codings.iter().find_map(|coding| {
@@ -319,8 +327,9 @@ pub(super) fn wanted(directory: &FileDirectory, path: &str) -> Option<PathBuf> {
     })
 }
 
-/// Returns the file path for a request path, relative to the route's directory. `None` if a segment is a dotfile other than `.well-known`,
-/// or decodes to contain a slash, backslash or NUL, and so is not the segment that the route has matched.
+/// Returns the file path for a request path, relative to the route's directory. `None` if a segment
+/// is a dotfile other than `.well-known`, or decodes to contain a slash, backslash or NUL, and so
+/// is not the segment that the route has matched.
 fn file_name(path: &str) -> Option<String> {
     let names = path
         .split('/')

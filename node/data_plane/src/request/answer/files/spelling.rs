@@ -1,15 +1,18 @@
 //! Decides whether a file's name is spelled as the disk stores it.
 //!
-//! A case-insensitive file system, as on macOS, opens `private/a` for `PRIVATE/a`, which would bypass a route for `/private/**`.
+//! A case-insensitive file system, as on macOS, opens `private/a` for `PRIVATE/a`, which would
+//! bypass a route for `/private/**`.
 
 use std::{
     io,
     path::{Path, PathBuf},
 };
 
-/// Whether each segment of `name`, which exists below `root`, is spelled as in the listing of its directory.
+/// Whether each segment of `name`, which exists below `root`, is spelled as in the listing of its
+/// directory.
 ///
-/// A directory is listed only if the segment also exists in another case, so a case-sensitive disk costs one lookup for each segment.
+/// A directory is listed only if the segment also exists in another case, so a case-sensitive disk
+/// costs one lookup for each segment.
 pub(super) fn is_as_stored(
     root: &Path,
     name: &str,
@@ -31,8 +34,8 @@ pub(super) fn is_as_stored(
     true
 }
 
-/// Returns a path segment in another letter case, or `None` if it has none. ASCII letters are preferred, because all case-insensitive disks
-/// agree on them.
+/// Returns a path segment in another letter case, or `None` if it has none. ASCII letters are
+/// preferred, because all case-insensitive disks agree on them.
 fn in_another_case(segment: &str) -> Option<String> {
     let spellings = [
         str::to_ascii_uppercase,

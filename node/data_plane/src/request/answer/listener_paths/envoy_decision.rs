@@ -1,7 +1,8 @@
 //! Decides a request from Envoy's rate limit filter synchronously, from this node's own counters.
 //!
-//! As with a route's limits, a request is charged to all of its limits or to none. The exception is a limit with `reported`: its hits
-//! describe usage that has already happened, so they are always charged.
+//! As with a route's limits, a request is charged to all of its limits or to none. The exception is
+//! a limit with `reported`: its hits describe usage that has already happened, so they are always
+//! charged.
 
 use crate::{
     live::snapshot::{EnvoyLimit, EnvoyLimits},
@@ -29,7 +30,8 @@ const UNITS: [(EnvoyUnit, Unit); 7] = [
 pub(super) const HITS_MAX: u64 = 1_000_000_000;
 
 pub(super) struct EnvoyDecision<'a> {
-    /// The matching limit for each descriptor of Envoy's rate limit request; `None` where no limit applies.
+    /// The matching limit for each descriptor of Envoy's rate limit request; `None` where no limit
+    /// applies.
     descriptors: Vec<Option<MatchedDescriptor<'a>>>,
 }
 
@@ -41,7 +43,8 @@ pub(super) struct MatchedDescriptor<'a> {
     pub(super) hits: u64,
     /// The limit's verdict. `None` for a limit that counts nothing.
     verdict: Option<LimitVerdict>,
-    /// Whether the descriptor of Envoy's rate limit request is over its limit, even if the limit is in shadow mode and refuses nothing.
+    /// Whether the descriptor of Envoy's rate limit request is over its limit, even if the limit is
+    /// in shadow mode and refuses nothing.
     is_over: bool,
 }
 
@@ -184,7 +187,8 @@ impl<'a> MatchedDescriptor<'a> {
 
     fn check(&self, hits: u64) -> LimitCheck<'a> {
         let policy = &*self.limit.live.policy;
-        // All that exceeds the burst is refused alike, and a huge number would pass for demand in the cluster.
+        // All that exceeds the burst is refused alike, and a huge number would pass for demand in
+        // the cluster.
         LimitCheck {
             policy,
             key: self.key,
@@ -246,7 +250,8 @@ impl<'a> MatchedDescriptor<'a> {
         )
     }
 
-    /// Returns the descriptor's status for the response to Envoy. `None` if the limit is in shadow mode or always allows.
+    /// Returns the descriptor's status for the response to Envoy. `None` if the limit is in shadow
+    /// mode or always allows.
     fn status(&self) -> Option<DescriptorStatus> {
         let EnvoyLimit {
             live, envoy, rate, ..

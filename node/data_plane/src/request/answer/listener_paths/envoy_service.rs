@@ -1,5 +1,5 @@
-//! Implements the gRPC service that Envoy's rate limit filter calls: reads each request with limits on its size and duration, answers it,
-//! and records it. `envoy_decision.rs` makes the decision.
+//! Implements the gRPC service that Envoy's rate limit filter calls: reads each request with limits
+//! on its size and duration, answers it, and records it. `envoy_decision.rs` makes the decision.
 
 use super::envoy_decision::{EnvoyDecision, HITS_MAX, MatchedDescriptor};
 use crate::{
@@ -21,7 +21,8 @@ use proto::{
 };
 use std::time::{Duration, Instant};
 
-/// The size limit of a rate limit call, in bytes. Envoy accepts 60 KiB of headers by default, and may put each into several descriptors.
+/// The size limit of a rate limit call, in bytes. Envoy accepts 60 KiB of headers by default, and
+/// may put each into several descriptors.
 const CALL_MAX: usize = 256 * 1024;
 const DESCRIPTORS_MAX: usize = 256;
 
@@ -47,7 +48,8 @@ pub(super) async fn respond(
     )
     .await?
     else {
-        // After an error Envoy lets the request pass, so a caller could evade its limits with long headers.
+        // After an error Envoy lets the request pass, so a caller could evade its limits with long
+        // headers.
         let raw_body = Bytes::from_static(
             b"the descriptors of this request exceed the 256 KiB that the rate limit service \
               accepts\n",
@@ -152,8 +154,8 @@ fn record(
     }
 }
 
-/// Returns the client name under which usage statistics count a descriptor of Envoy's rate limit request. `None` if the limit has no key,
-/// and so one bucket for all.
+/// Returns the client name under which usage statistics count a descriptor of Envoy's rate limit
+/// request. `None` if the limit has no key, and so one bucket for all.
 fn client(matched: &MatchedDescriptor<'_>) -> Option<String> {
     let name = matched.displayed_key().join(" ");
     match name.len() {

@@ -1,4 +1,5 @@
-//! Authenticates OAuth clients by a JWT signed with their private key, so that they need no shared secret (`private_key_jwt`, RFC 7523).
+//! Authenticates OAuth clients by a JWT signed with their private key, so that they need no shared
+//! secret (`private_key_jwt`, RFC 7523).
 
 use super::{
     TokenRequest, TokenService, client_authentication::AuthenticatedClient, issuer,
@@ -18,21 +19,25 @@ pub(super) const ALGORITHMS: [(&str, TokenAlgorithm); 5] = [
     ("EdDSA", TokenAlgorithm::EdDsa),
 ];
 
-/// How long an OAuth client assertion (JWT) may be valid, in seconds. Libraries make them for a minute to an hour.
+/// How long an OAuth client assertion (JWT) may be valid, in seconds. Libraries make them for a
+/// minute to an hour.
 const LIFETIME_MAX: u64 = 3_600;
 
 /// How far the client's clock may be off, in seconds.
 const LEEWAY: u64 = 60;
 
-/// The most used OAuth client assertions that are remembered to prevent replays. Further ones are refused until some have expired.
+/// The most used OAuth client assertions that are remembered to prevent replays. Further ones are
+/// refused until some have expired.
 const USED_MAX: usize = 100_000;
 
-/// The client assertions that this node has accepted, with their expiry in seconds since 1970. Each is accepted only once.
+/// The client assertions that this node has accepted, with their expiry in seconds since 1970. Each
+/// is accepted only once.
 #[derive(Debug, Default)]
 pub struct UsedAssertions(Mutex<HashMap<u128, u64>>);
 
 impl UsedAssertions {
-    /// Remembers an OAuth client assertion as used, and returns whether it is new. `now` is in seconds since 1970.
+    /// Remembers an OAuth client assertion as used, and returns whether it is new. `now` is in
+    /// seconds since 1970.
     fn insert(&self, id: u128, expires: u64, now: u64) -> Result<bool, OAuthError> {
         let mut used = lock(&self.0);
         if used.len() >= USED_MAX {
@@ -124,7 +129,8 @@ pub(super) fn authenticate(
     })
 }
 
-/// Checks an assertion's `exp` and `nbf`, and returns when it expires. `now` is in seconds since 1970.
+/// Checks an assertion's `exp` and `nbf`, and returns when it expires. `now` is in seconds
+/// since 1970.
 fn check_times(claims: &Claims, now: u64) -> Result<u64, OAuthError> {
     let seconds = |name: &str| claims.get(name).and_then(Value::as_f64).map(|at| at as u64);
     let expires =

@@ -1,4 +1,5 @@
-//! Authenticates an OAuth client by its secret, sent in a header or in the form body, or by a signed JWT assertion.
+//! Authenticates an OAuth client by its secret, sent in a header or in the form body, or by a
+//! signed JWT assertion.
 
 use super::{TokenRequest, TokenService, assertion, form::Form, oauth_error::OAuthError};
 use crate::protocol::request_target::unescape;
@@ -13,7 +14,8 @@ use config::TokensConfig;
 use http::{HeaderMap, Method, header};
 use std::sync::Arc;
 
-/// A client or user that has authenticated to the token service, with the scopes, roles and plan that its access tokens may have.
+/// A client or user that has authenticated to the token service, with the scopes, roles and plan
+/// that its access tokens may have.
 pub(super) struct AuthenticatedClient {
     pub(super) client: Arc<Client>,
     pub(super) record: RecordId,
@@ -97,7 +99,8 @@ fn authenticate_by_secret(
     };
     let key = match registry.authenticate_client_secret(secret.as_bytes(), wall) {
         Ok(key) if is_theirs(&key) => key,
-        // A secret that was replaced is no guess: the program that still has it must not lock out the others of its client.
+        // A secret that was replaced is no guess: the program that still has it must not lock out
+        // the others of its client.
         Err(RefusedApiKey { key: Some(key), .. }) if is_theirs(&key) => {
             return Err(refused(OAuthError::wrong_client(request.headers)));
         }
@@ -122,7 +125,8 @@ fn authenticate_by_secret(
     })
 }
 
-/// Name and secret of `Authorization: Basic`. Both are encoded like a form's values first (RFC 6749, section 2.3.1).
+/// Name and secret of `Authorization: Basic`. Both are encoded like a form's values first (RFC
+/// 6749, section 2.3.1).
 fn basic_credentials(headers: &HeaderMap) -> Result<Option<(String, String)>, OAuthError> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
     let Some(value) = values.next() else {

@@ -1,4 +1,5 @@
-//! Parses the URL-encoded form in the body of a token service request. A repeated parameter is an error.
+//! Parses the URL-encoded form in the body of a token service request. A repeated parameter is an
+//! error.
 
 use super::{BODY_MAX, oauth_error::OAuthError};
 use crate::protocol::request_target::unescape;

@@ -14,7 +14,8 @@ pub(super) enum OAuthErrorKind {
     UnauthorizedClient,
     UnsupportedGrantType,
     InvalidScope,
-    /// The token service cannot answer at the moment. The standard has no error for that at this endpoint.
+    /// The token service cannot answer at the moment. The standard has no error for that at this
+    /// endpoint.
     Unavailable,
     Throttled,
     Method(&'static str),
@@ -25,7 +26,8 @@ pub(super) struct OAuthError {
     pub(super) kind: OAuthErrorKind,
     description: Cow<'static, str>,
     retry_after: Option<Duration>,
-    /// Whether the response gets a `WWW-Authenticate: Basic` challenge, because the client has tried to authenticate with `Authorization`.
+    /// Whether the response gets a `WWW-Authenticate: Basic` challenge, because the client has
+    /// tried to authenticate with `Authorization`.
     has_challenge: bool,
 }
 

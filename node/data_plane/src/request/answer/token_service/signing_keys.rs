@@ -8,10 +8,12 @@ use cluster::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// How long a new cluster waits until the other nodes have the token signing key, so that they accept its first token.
+/// How long a new cluster waits until the other nodes have the token signing key, so that they
+/// accept its first token.
 const REPLICATION_WAIT: Duration = Duration::from_secs(1);
 
-/// Makes a signing key if there is none to sign with, or if a new one is due and this is the member that makes it.
+/// Makes a signing key if there is none to sign with, or if a new one is due and this is the member
+/// that makes it.
 pub(super) async fn ensure(service: &Arc<TokenService>) -> Result<(), OAuthError> {
     let demand = service
         .records

@@ -1,4 +1,5 @@
-//! Decides whether a request was served, was refused or has failed, and counts that for its listener, route, provider and service.
+//! Decides whether a request was served, was refused or has failed, and counts that for its
+//! listener, route, provider and service.
 
 use super::{EndedRequest, RequestReport};
 use crate::{
@@ -62,7 +63,8 @@ impl RequestReport {
         }
     }
 
-    /// Whether the caller has brought about an error with a 5xx: by `only-if-cached`, its own deadline, or the address of a login's callback.
+    /// Whether the caller has brought about an error with a 5xx: by `only-if-cached`, its own
+    /// deadline, or the address of a login's callback.
     fn has_asked_for(&self, code: ErrorCode, attempts: &Attempts) -> bool {
         code == ErrorCode::NotCached
             || code == ErrorCode::TotalTimeout && attempts.has_callers_deadline
@@ -210,7 +212,8 @@ impl RequestReport {
             .and(self.rules.as_ref()?.refused_by.as_ref())
     }
 
-    /// Says why the request was not served. Equal failures get equal texts, and none has words of the caller.
+    /// Says why the request was not served. Equal failures get equal texts, and none has words of
+    /// the caller.
     fn reason(&self, attempts: &Attempts, status: StatusCode) -> String {
         let endpoint = attempts
             .last

@@ -1,4 +1,5 @@
-//! Reports slow and refused requests to the list of current problems that the node shows to operators.
+//! Reports slow and refused requests to the list of current problems that the node shows to
+//! operators.
 
 use super::{EndedRequest, RequestReport};
 use crate::telemetry::{
@@ -70,7 +71,8 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
             .as_ref()
             .and_then(|host| host.to_str().ok())
             .unwrap_or_default();
-        // Anybody can write an error into the address of the callback, so its text is left to `shoal requests`.
+        // Anybody can write an error into the address of the callback, so its text is left to
+        // `shoal requests`.
         if rules.is_some_and(|rules| rules.is_login_error_relayed) {
             count(Symptom::LoginRefusal, host, &|| {
                 "the browser has come back with an error".into()

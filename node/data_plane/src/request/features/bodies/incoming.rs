@@ -45,16 +45,19 @@ pub(super) struct IncomingRequest<'a> {
     pub(super) is_protobuf: bool,
 }
 
-/// What `shoal explain` reports for a request that passes a route's body validation: the edited body, and violations in shadow mode.
+/// What `shoal explain` reports for a request that passes a route's body validation: the edited
+/// body, and violations in shadow mode.
 #[derive(Default)]
 pub struct BodyProspect {
-    /// The request body that the endpoint would get, and its content type. `None` if no body was given.
+    /// The request body that the endpoint would get, and its content type. `None` if no body was
+    /// given.
     pub sent: Option<(Bytes, Option<HeaderValue>)>,
     /// The violation that a check has found in shadow mode, where it is reported and not enforced.
     pub shadow: Option<String>,
 }
 
-/// Predicts the checks and edits of a request for `explain`. Without a `body`, only the head is checked. Secrets are masked.
+/// Predicts the checks and edits of a request for `explain`. Without a `body`, only the head is
+/// checked. Secrets are masked.
 pub fn prospect(
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,
@@ -107,13 +110,15 @@ pub struct ForeseenChecks {
     pub rejection: Option<Rejection>,
     /// The schemas that the body has to match as the caller sends it, without the route's edits.
     pub schemas: Vec<Arc<BodySchema>>,
-    /// The validation checks whose result cannot be predicted. Each has a description of what it checks, such as a parameter, and a
-    /// fingerprint of its rule, which changes whenever the rule does.
+    /// The validation checks whose result cannot be predicted. Each has a description of what it
+    /// checks, such as a parameter, and a fingerprint of its rule, which changes whenever the rule
+    /// does.
     pub unknown: Vec<(String, String)>,
 }
 
-/// Predicts the result of a route's request validation for `diff --impact`, without the body. `is_known` says whether a parameter's
-/// original value is available. Returns `None` if the route validates nothing.
+/// Predicts the result of a route's request validation for `diff --impact`, without the body.
+/// `is_known` says whether a parameter's original value is available. Returns `None` if the route
+/// validates nothing.
 pub fn foresee_checks(
     admitted: &AdmittedRequest<'_>,
     (parts, has_body): (&Parts, bool),
@@ -174,7 +179,8 @@ pub fn foresee_checks(
 }
 
 impl<'a> IncomingRequest<'a> {
-    /// Collects what body checks need of an admitted request. Returns `None` if the request is not forwarded.
+    /// Collects what body checks need of an admitted request. Returns `None` if the request is not
+    /// forwarded.
     fn of(
         admitted: &'a AdmittedRequest<'a>,
         parts: &'a Parts,
@@ -211,7 +217,8 @@ impl<'a> IncomingRequest<'a> {
         matches!(*self.method, Method::POST | Method::PUT | Method::PATCH)
     }
 
-    /// Finds the request in the OpenAPI document of a fallback's or an operation's service. The error has the methods of its path.
+    /// Finds the request in the OpenAPI document of a fallback's or an operation's service. The
+    /// error has the methods of its path.
     fn service_operation(&self) -> Option<Result<RouteOperation, Vec<Method>>> {
         let document = self.live.route.service_document()?;
         let index = document
@@ -260,8 +267,8 @@ impl<'a> IncomingRequest<'a> {
         values.work(rules, body, self.is_protobuf, memory)
     }
 
-    /// Rejects a request if its head alone shows that it is invalid for the route. Returns the violation that a check in shadow mode has
-    /// found, if any.
+    /// Rejects a request if its head alone shows that it is invalid for the route. Returns the
+    /// violation that a check in shadow mode has found, if any.
     pub(super) fn check_head(
         &self,
         is_checked: &dyn Fn(&ApiParameter) -> bool,
@@ -377,7 +384,8 @@ impl<'a> IncomingRequest<'a> {
         }
     }
 
-    /// Whether shoal itself writes or removes the parameter, so that what the caller has sent does not count.
+    /// Whether shoal itself writes or removes the parameter, so that what the caller has sent does
+    /// not count.
     fn is_handled_by_route(&self, parameter: &ApiParameter) -> bool {
         let live = self.live;
         let request = &self.live.route.request;
@@ -416,8 +424,8 @@ impl<'a> IncomingRequest<'a> {
         }
     }
 
-    /// The request target without the query parameters that gRPC transcoding would map to a field that the route removes or sets. `None` if
-    /// there are no such parameters.
+    /// The request target without the query parameters that gRPC transcoding would map to a field
+    /// that the route removes or sets. `None` if there are no such parameters.
     pub(super) fn without_hidden_parameters(&self) -> Option<PathAndQuery> {
         let request = &self.live.route.request;
         if !self.is_protobuf {
@@ -443,7 +451,8 @@ impl<'a> IncomingRequest<'a> {
                 .filter(|part| !part.is_empty())
                 .map(|part| JsonStep::Name(part.into()))
                 .collect();
-            // The body may be one field of the message, and a parameter then has that field's name in front.
+            // The body may be one field of the message, and a parameter then has that field's name
+            // in front.
             let hides = |edits| {
                 (0..names.len().min(2)).any(|start| {
                     json_edit::hides(edits, &names[start..], start > 0 && self.has_body(), rules)
@@ -466,8 +475,9 @@ impl<'a> IncomingRequest<'a> {
         })
     }
 
-    /// Returns the request target for a transcoded gRPC call, in which path parameters are replaced by the values that the route's body
-    /// edits `set` for the same message fields. `None` if there are no such values.
+    /// Returns the request target for a transcoded gRPC call, in which path parameters are replaced
+    /// by the values that the route's body edits `set` for the same message fields. `None` if there
+    /// are no such values.
     pub(super) fn with_set_fields(
         &self,
         transcoder: &Transcoder,

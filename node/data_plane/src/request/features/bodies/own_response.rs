@@ -56,7 +56,8 @@ pub(super) fn render(
         identity,
         ..
     } = admitted;
-    // Scripts of a page can read the response, so it gets no credential, not even one that an endpoint would get.
+    // Scripts of a page can read the response, so it gets no credential, not even one that an
+    // endpoint would get.
     let mut headers = parts.headers.clone();
     for name in live
         .providers

@@ -1,5 +1,5 @@
-//! Applies a route's edits to a response body. If the edits fail, the body is never sent to the caller, and the failure does not count
-//! against the endpoint's health.
+//! Applies a route's edits to a response body. If the edits fail, the body is never sent to the
+//! caller, and the failure does not count against the endpoint's health.
 
 use super::{ReadError, read, report, run, template_context, variables::RequestValues};
 use crate::{
@@ -21,7 +21,8 @@ use http::{HeaderMap, Method, Response, header};
 use http_body::Body as _;
 use std::borrow::Cow;
 
-/// The most bytes that are read and discarded from an error response that cannot be edited, so that its connection can be reused.
+/// The most bytes that are read and discarded from an error response that cannot be edited, so that
+/// its connection can be reused.
 const DISCARDED_MAX: usize = 64 << 10;
 
 enum Unchanged {
@@ -29,8 +30,8 @@ enum Unchanged {
     Broken(ResponseError),
 }
 
-/// Returns the `ETag` suffix that stands for the route's body edits and the values about the caller that they write. `None` if the route
-/// edits no response.
+/// Returns the `ETag` suffix that stands for the route's body edits and the values about the caller
+/// that they write. `None` if the route edits no response.
 pub(in crate::request) fn tag_suffix<'a>(
     admitted: &AdmittedRequest<'a>,
     context: &RequestContext,

@@ -1,4 +1,5 @@
-//! Collects the request data that a route's body edits use: the values of `set`, and the variables of templates.
+//! Collects the request data that a route's body edits use: the values of `set`, and the variables
+//! of templates.
 
 use crate::{
     bodies::{
@@ -57,7 +58,8 @@ impl RequestValues<'_> {
         }
     }
 
-    /// Concatenates the caller-specific values that these body edits write. The result differs between callers that get different values.
+    /// Concatenates the caller-specific values that these body edits write. The result differs
+    /// between callers that get different values.
     pub(super) fn personal(&self, steps: &[BodyStep]) -> String {
         let of_step = |step: &BodyStep| match step {
             BodyStep::Json(edits) => {
@@ -84,7 +86,8 @@ impl RequestValues<'_> {
         steps.iter().map(|step| of_step(step).to_string()).collect()
     }
 
-    /// Renders as JSON a value that a body edit sets. Returns `None` if one of its placeholders has no value.
+    /// Renders as JSON a value that a body edit sets. Returns `None` if one of its placeholders has
+    /// no value.
     pub(super) fn json(&self, value: &JsonSetValue) -> Option<String> {
         Some(match value {
             JsonSetValue::Fixed(json) => json.to_string(),

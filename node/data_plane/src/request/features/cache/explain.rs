@@ -27,8 +27,8 @@ pub struct CacheProspect {
     pub result: Option<CacheResult>,
     /// Why the request bypasses the cache, or why the last response to it was not stored.
     pub not_stored: Option<NotStored>,
-    /// Whether the request has a credential that is not in the cache key, so that only a response with `Cache-Control: public` may be
-    /// stored or used for it.
+    /// Whether the request has a credential that is not in the cache key, so that only a response
+    /// with `Cache-Control: public` may be stored or used for it.
     pub needs_public: bool,
     pub key: Option<u128>,
     /// The seconds for which the stored response stays fresh.
@@ -38,8 +38,8 @@ pub struct CacheProspect {
     pub purges: Vec<String>,
 }
 
-/// Predicts what the cache would do with a request. `cache` is `None` if there is no running node to ask. `silence` is how long a region of
-/// the cluster has been unreachable.
+/// Predicts what the cache would do with a request. `cache` is `None` if there is no running node
+/// to ask. `silence` is how long a region of the cluster has been unreachable.
 pub fn prospect(
     admitted: &AdmittedRequest<'_>,
     (parts, arrival): (&Parts, &Arrival<'_, '_>),

@@ -1,5 +1,5 @@
-//! Fetches a response from an endpoint and stores it in the cache. Each fetch runs in its own task, so it continues if the caller
-//! disconnects or reads slowly.
+//! Fetches a response from an endpoint and stores it in the cache. Each fetch runs in its own task,
+//! so it continues if the caller disconnects or reads slowly.
 
 use super::{
     miss::is_error,
@@ -52,10 +52,12 @@ use std::{
 };
 use tokio::{sync::oneshot, time::sleep};
 
-/// How long a cache fetch waits for the complete body before it starts streaming the response to the caller.
+/// How long a cache fetch waits for the complete body before it starts streaming the response to
+/// the caller.
 const HELD_FOR: Duration = Duration::from_millis(50);
 
-/// How long other requests may join a cache fetch whose response body has an unknown length and so may never end.
+/// How long other requests may join a cache fetch whose response body has an unknown length and so
+/// may never end.
 const STREAM_AWAITED_FOR: Duration = Duration::from_secs(5);
 
 pub(super) struct Fetch {
@@ -82,7 +84,8 @@ pub(super) struct Fetch {
     pub(super) stale: Option<Arc<StoredResponse>>,
     /// Whether the stale cached response is preferred to an error from the endpoint.
     pub(super) keeps_stale: bool,
-    /// Whether the endpoint gets the caller's conditional headers, such as `If-None-Match`, and its `Range`.
+    /// Whether the endpoint gets the caller's conditional headers, such as `If-None-Match`, and its
+    /// `Range`.
     pub(super) keeps_conditions: bool,
     /// Whether the request has `Cache-Control: no-store`, which forbids storing its response.
     pub(super) is_forbidden: bool,
@@ -105,11 +108,13 @@ pub(super) enum Fetched {
         is_revalidated: bool,
         not_stored: Option<NotStored>,
     },
-    /// A response whose body is still arriving, and why it is not stored. Without a reason, it is stored once it is complete.
+    /// A response whose body is still arriving, and why it is not stored. Without a reason, it is
+    /// stored once it is complete.
     Streamed(Response<ResponseBody>, Option<NotStored>),
 }
 
-/// The caching terms of a response that may be stored, taken from its head: freshness, `Vary` headers and purge tags.
+/// The caching terms of a response that may be stored, taken from its head: freshness, `Vary`
+/// headers and purge tags.
 #[derive(Clone)]
 struct Storable {
     freshness: Freshness,
@@ -127,13 +132,14 @@ struct Timing {
 /// The request that has caused a cache fetch, until it has got its reply.
 struct WaitingCaller {
     reply: Option<oneshot::Sender<FetchReply>>,
-    /// The upstream attempts of the cache fetch. They go to the waiting request with the reply, and come back if its caller has left.
+    /// The upstream attempts of the cache fetch. They go to the waiting request with the reply, and
+    /// come back if its caller has left.
     attempts: Attempts,
 }
 
 impl Fetch {
-    /// Fetches a response, stores it if allowed, and replies to the caller. The configuration snapshot is released once the response head
-    /// has arrived, because the body may never end.
+    /// Fetches a response, stores it if allowed, and replies to the caller. The configuration
+    /// snapshot is released once the response head has arrived, because the body may never end.
     pub(super) async fn run(
         mut self,
         snapshot: Arc<Snapshot>,
@@ -635,7 +641,8 @@ impl WaitingCaller {
         }
     }
 
-    /// Starts streaming a fetched response to the waiting request: sends the head, and the part of the body that has arrived.
+    /// Starts streaming a fetched response to the waiting request: sends the head, and the part of
+    /// the body that has arrived.
     fn begin_relay(
         &mut self,
         head: &Parts,
@@ -654,7 +661,8 @@ impl WaitingCaller {
         relay
     }
 
-    /// Ends the upstream attempt, so that it does not count as in flight while the caller is still reading.
+    /// Ends the upstream attempt, so that it does not count as in flight while the caller is still
+    /// reading.
     fn end_attempt(&mut self, now: Instant, has_failed: bool) {
         self.attempts
             .end(now, has_failed, self.attempts.broken_off.flatten());

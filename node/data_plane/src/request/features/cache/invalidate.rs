@@ -1,5 +1,6 @@
-//! Purges the cached responses that a modifying request may have made stale (RFC 9111, section 4.4; RFC 9875). The purge happens before the
-//! caller gets the response, when the request ends without a response, or when a queue delivers the request.
+//! Purges the cached responses that a modifying request may have made stale (RFC 9111, section 4.4;
+//! RFC 9875). The purge happens before the caller gets the response, when the request ends without
+//! a response, or when a queue delivers the request.
 
 use super::key::{public_host, template_context};
 use crate::{
@@ -16,18 +17,21 @@ use config::{Route, lower_case};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use std::{fmt::Write as _, sync::Arc};
 
-/// The internal header of a queued message that says what to purge from the cache: the caller's path and the route's tags. It is not
-/// delivered.
+/// The internal header of a queued message that says what to purge from the cache: the caller's
+/// path and the route's tags. It is not delivered.
 pub(in crate::request) const X_SHOAL_PURGE: HeaderName = HeaderName::from_static("x-shoal-purge");
 
-/// The cached responses that a modifying request purges, whatever its response says: by host and path, and by tags.
+/// The cached responses that a modifying request purges, whatever its response says: by host and
+/// path, and by tags.
 pub(in crate::request) struct Write {
     route: Arc<Route>,
     /// The host that route matching has used for the request.
     host: String,
-    /// The host that the caller named. Behind a proxy it differs from the host by which the route was found.
+    /// The host that the caller named. Behind a proxy it differs from the host by which the route
+    /// was found.
     public_host: String,
-    /// The path to purge from the cache. `None` if the request is not forwarded; then only the tags that its route names are purged.
+    /// The path to purge from the cache. `None` if the request is not forwarded; then only the tags
+    /// that its route names are purged.
     path: Option<String>,
     named: Vec<Tag>,
 }
@@ -48,7 +52,8 @@ impl Write {
         let checked = &admitted.checked;
         let template = template_context(admitted, context.request_id());
         let route = &admitted.live_route.route;
-        // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it writes.
+        // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it
+        // writes.
         let is_forwarded =
             matches!(admitted.action, ResolvedAction::Forward(_)) && !context.is_grpc;
         Self {
@@ -65,7 +70,8 @@ impl Write {
         }
     }
 
-    /// Returns the `x-shoal-purge` value for a queued request. Most need none, since their target says what to purge.
+    /// Returns the `x-shoal-purge` value for a queued request. Most need none, since their target
+    /// says what to purge.
     pub(in crate::request) fn note(
         admitted: &AdmittedRequest<'_>,
         context: &RequestContext,
@@ -83,7 +89,8 @@ impl Write {
         text.try_into().ok()
     }
 
-    /// Returns the cached responses to purge when a queued message is delivered, if any. `route` is the route of the queue's deliveries.
+    /// Returns the cached responses to purge when a queued message is delivered, if any. `route` is
+    /// the route of the queue's deliveries.
     pub(in crate::request) fn of_message(message: &Message, route: &Arc<Route>) -> Option<Self> {
         let note = message
             .headers
@@ -118,8 +125,9 @@ impl Write {
         })
     }
 
-    /// Purges the cached responses that this modifying request may have changed. `headers` are those of its response, if that was a
-    /// success. `is_in_doubt` says whether an endpoint has got the request and has not answered.
+    /// Purges the cached responses that this modifying request may have changed. `headers` are
+    /// those of its response, if that was a success. `is_in_doubt` says whether an endpoint has got
+    /// the request and has not answered.
     pub(in crate::request) fn purge(
         &self,
         headers: Option<(&HeaderMap, Option<LinkMap<'_>>)>,
@@ -183,8 +191,8 @@ impl Write {
     }
 }
 
-/// Resolves a URI reference against the request path `own`. `None` if it points to another host, whose cached responses this request may
-/// not purge.
+/// Resolves a URI reference against the request path `own`. `None` if it points to another host,
+/// whose cached responses this request may not purge.
 fn located_path(reference: &str, host: &str, own: &str) -> Option<String> {
     let reference = reference
         .split(['?', '#'])

@@ -1,9 +1,10 @@
 //! Builds the cache key, which decides which requests get the same stored response.
 //!
-//! The key includes the URL, everything that shoal adds to the request that could change the response, and the caller's identity unless
-//! sharing is explicitly configured. Unless responses are shared per client, per claim or among all callers, a credential that the endpoint
-//! checks is either in the key too, or the response has to be marked `public`. `live/snapshot/live_cache.rs` provides the part of the key
-//! that depends on the route's settings.
+//! The key includes the URL, everything that shoal adds to the request that could change the
+//! response, and the caller's identity unless sharing is explicitly configured. Unless responses
+//! are shared per client, per claim or among all callers, a credential that the endpoint checks is
+//! either in the key too, or the response has to be marked `public`. `live/snapshot/live_cache.rs`
+//! provides the part of the key that depends on the route's settings.
 
 use crate::{
     cache::{
@@ -29,21 +30,25 @@ use config::{
 use http::{HeaderMap, HeaderName, HeaderValue, header, uri::PathAndQuery};
 use std::{sync::Arc, time::Duration};
 
-/// A header is taken for a credential if its name ends like one of these, with or without an `id` after it, or if `redact` names it.
+/// A header is taken for a credential if its name ends like one of these, with or without an `id`
+/// after it, or if `redact` names it.
 #[rustfmt::skip]
 const CREDENTIAL_ENDINGS: [&str; 16] = [
     "authorization", "authentication", "auth", "key", "token", "jwt", "assertion", "secret",
     "password", "signature", "session", "user", "username", "email", "principal", "tenant",
 ];
 
-/// The `index` of an authentication provider that has accepted the caller, and the identity that this provider alone has found.
+/// The `index` of an authentication provider that has accepted the caller, and the identity that
+/// this provider alone has found.
 pub type AcceptedCaller = (u32, Arc<Identity>);
 
-/// A request extension with the names of the headers that external services and processors have changed.
+/// A request extension with the names of the headers that external services and processors have
+/// changed.
 #[derive(Clone)]
 pub(crate) struct ServiceHeaders(pub(crate) Vec<HeaderName>);
 
-/// The inputs of a cache key: the request as its endpoint would get it, and what is known of its caller.
+/// The inputs of a cache key: the request as its endpoint would get it, and what is known of its
+/// caller.
 pub(super) struct KeyedRequest<'a> {
     pub(super) admitted: &'a AdmittedRequest<'a>,
     pub(super) service: &'a LiveService,
@@ -52,8 +57,8 @@ pub(super) struct KeyedRequest<'a> {
     /// The headers after the route's edits. Those that shoal adds to every request may be missing.
     pub(super) headers: &'a HeaderMap,
     pub(super) has_body: bool,
-    /// Whether the caller has authenticated its own connection to the endpoint, as with NTLM. A fetch for the cache would not use that
-    /// connection.
+    /// Whether the caller has authenticated its own connection to the endpoint, as with NTLM. A
+    /// fetch for the cache would not use that connection.
     pub(super) has_private_connection: bool,
     pub(super) accepted: &'a [AcceptedCaller],
     pub(super) service_headers: Option<&'a ServiceHeaders>,
@@ -66,14 +71,17 @@ pub(super) struct KeyedRequest<'a> {
 enum HeaderRole {
     /// The header is part of the cache key only if the response names it in `Vary`.
     Ordinary,
-    /// The header is always part of the cache key, because frameworks follow it without naming it in `Vary`.
+    /// The header is always part of the cache key, because frameworks follow it without naming it
+    /// in `Vary`.
     Keyed,
     /// The `Forwarded` header, whose host and scheme are part of the cache key.
     Forwarded,
-    /// `Range`. Byte ranges are cut from the whole cached response; a range in any other unit is part of the cache key.
+    /// `Range`. Byte ranges are cut from the whole cached response; a range in any other unit is
+    /// part of the cache key.
     Range,
     Credential,
-    /// `If-Match` or `If-Unmodified-Since`. Only the endpoint can evaluate these, so the request bypasses the cache.
+    /// `If-Match` or `If-Unmodified-Since`. Only the endpoint can evaluate these, so the request
+    /// bypasses the cache.
     Precondition,
 }
 
@@ -130,8 +138,9 @@ impl KeyedRequest<'_> {
         })
     }
 
-    /// Adds to the cache key the request header values that come from the route's templates or from external services. Constant values are
-    /// left out here, because they are part of the route's settings.
+    /// Adds to the cache key the request header values that come from the route's templates or from
+    /// external services. Constant values are left out here, because they are part of the route's
+    /// settings.
     fn write_additions(&self, writer: &mut KeyWriter) {
         let live = self.admitted.live_route;
         let template = self.template();
@@ -172,7 +181,8 @@ impl KeyedRequest<'_> {
         }
     }
 
-    /// Adds the relevant request headers to the cache key. Returns whether only a response that says `public` may be used.
+    /// Adds the relevant request headers to the cache key. Returns whether only a response that
+    /// says `public` may be used.
     fn write_headers(
         &self,
         policy: &CachePolicy,
@@ -226,8 +236,8 @@ impl KeyedRequest<'_> {
     }
 }
 
-/// Adds the caller's identity to a cache key, in as much detail as the sharing rule `per` needs, such as the client or a claim. Returns
-/// false if the credentials do not give that detail.
+/// Adds the caller's identity to a cache key, in as much detail as the sharing rule `per` needs,
+/// such as the client or a claim. Returns false if the credentials do not give that detail.
 pub(in crate::request) fn write_caller(
     admitted: &AdmittedRequest<'_>,
     accepted: &[AcceptedCaller],
@@ -272,7 +282,8 @@ pub(in crate::request) fn write_caller(
                 .providers
                 .iter()
                 .all(|provider| provider.provider.mode == LimitMode::Enforce);
-            // A service that only decides need not name the caller. What it tells the endpoint is in the key.
+            // A service that only decides need not name the caller. What it tells the endpoint is
+            // in the key.
             let named = |(provider, own)| names_caller(provider, own);
             let only_decides = |own: &Identity| matches!(own.credential, Credential::External(_));
             is_enforced
@@ -312,7 +323,8 @@ pub(super) fn template_context<'a>(
     }
 }
 
-/// Returns the cache purge tags that follow from the request alone, whatever the endpoint adds. The first is that of the route.
+/// Returns the cache purge tags that follow from the request alone, whatever the endpoint adds. The
+/// first is that of the route.
 pub(super) fn request_tags(
     admitted: &AdmittedRequest<'_>,
     route: &LiveCache,
@@ -360,7 +372,8 @@ pub(super) fn request_tags(
         .collect()
 }
 
-/// The host by which callers know a URL: the one that a trusted proxy has named, or else that of the request.
+/// The host by which callers know a URL: the one that a trusted proxy has named, or else that of
+/// the request.
 pub(super) fn public_host(checked: &CheckedRequest<'_>) -> String {
     checked
         .origin
@@ -395,7 +408,8 @@ fn is_keyed(part: &ValueTemplatePart) -> bool {
     }
 }
 
-/// Whether the credential identifies one individual caller. A token without `sub` or `oid`, for example, does not.
+/// Whether the credential identifies one individual caller. A token without `sub` or `oid`, for
+/// example, does not.
 fn names_caller(provider: &LiveProvider, identity: &Identity) -> bool {
     match &identity.credential {
         Credential::ApiKey(_)
@@ -412,7 +426,8 @@ fn names_caller(provider: &LiveProvider, identity: &Identity) -> bool {
     }
 }
 
-/// Whether the identity names one client. An external service that names no user gives all callers the name of its provider.
+/// Whether the identity names one client. An external service that names no user gives all callers
+/// the name of its provider.
 fn names_client(provider: &LiveProvider, identity: &Identity) -> bool {
     !matches!(
         &identity.credential,
@@ -426,12 +441,14 @@ fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
             HeaderRole::Ordinary
         }
         "cookie" => HeaderRole::Credential,
-        // An endpoint may allow the origin of a page without `Vary`, and not mention it to other callers.
+        // An endpoint may allow the origin of a page without `Vary`, and not mention it to other
+        // callers.
         "origin" => HeaderRole::Keyed,
         "range" => HeaderRole::Range,
         "if-match" | "if-unmodified-since" => HeaderRole::Precondition,
         "forwarded" => HeaderRole::Forwarded,
-        // The key has the scheme and the host already. With the address in it, no two callers would share a response.
+        // The key has the scheme and the host already. With the address in it, no two callers would
+        // share a response.
         "x-forwarded-for" | "x-forwarded-proto" | "x-forwarded-host" => HeaderRole::Ordinary,
         "x-http-method-override"
         | "x-http-method"

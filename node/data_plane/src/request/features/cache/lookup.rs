@@ -39,8 +39,8 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// Looks up the cached response for a request. `all_headers` gives the headers together with those that shoal adds, should a response
-    /// vary by one of them.
+    /// Looks up the cached response for a request. `all_headers` gives the headers together with
+    /// those that shoal adds, should a response vary by one of them.
     #[inline]
     pub(super) fn find(
         &self,

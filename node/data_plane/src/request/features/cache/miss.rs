@@ -1,8 +1,9 @@
-//! Handles a request for which no fresh response is cached. The request gets a stale response, a response that another request or node has
-//! fetched, or the result of its own fetch.
+//! Handles a request for which no fresh response is cached. The request gets a stale response, a
+//! response that another request or node has fetched, or the result of its own fetch.
 //!
-//! Concurrent requests for one cache key wait for the first. That request asks Redis or the node that owns the key in the region, and
-//! either gets the response or is told to fetch it. The fetch runs as a separate task (`fetch.rs`).
+//! Concurrent requests for one cache key wait for the first. That request asks Redis or the node
+//! that owns the key in the region, and either gets the response or is told to fetch it. The fetch
+//! runs as a separate task (`fetch.rs`).
 
 use super::{
     fetch::{Fetch, FetchReply, Fetched},
@@ -36,14 +37,17 @@ use std::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
-/// The most cache lookups that a request makes while it waits for other requests' fetches, before it fetches for itself.
+/// The most cache lookups that a request makes while it waits for other requests' fetches, before
+/// it fetches for itself.
 const ROUNDS_MAX: usize = 4;
 
-/// How long a cache miss waits for the region's shared cache. It is a little shorter than the wait of the requests coalesced with it on
-/// this node, so that the request that asked the shared cache is also the one that then fetches from the endpoint.
+/// How long a cache miss waits for the region's shared cache. It is a little shorter than the wait
+/// of the requests coalesced with it on this node, so that the request that asked the shared cache
+/// is also the one that then fetches from the endpoint.
 const REGION_AWAITED_FOR: Duration = STALLED_AFTER.saturating_sub(Duration::from_millis(250));
 
-/// The response to a request that has missed the cache. `Ok(None)` if the request has to be forwarded as if the route had no cache.
+/// The response to a request that has missed the cache. `Ok(None)` if the request has to be
+/// forwarded as if the route had no cache.
 type Answer = Result<Option<Response<ResponseBody>>, Rejection>;
 
 pub(super) struct Miss<'a> {
@@ -119,7 +123,8 @@ impl<'a> Miss<'a> {
             {
                 return self.fetch(found, None, None).await;
             }
-            // A request waits for one fetch. That of a URL may only have told it which variant it needs.
+            // A request waits for one fetch. That of a URL may only have told it which variant it
+            // needs.
             let newer_than = self.newer_than(&found);
             let has_waited = awaited.is_some_and(|key| key == found.key || key != self.key);
             let lead = match cache.fetches.join(found.key, newer_than, now) {
@@ -168,7 +173,8 @@ impl<'a> Miss<'a> {
         }
     }
 
-    /// Waits for another request's fetch. Returns `None` if this request cannot use the result and has to repeat its cache lookup.
+    /// Waits for another request's fetch. Returns `None` if this request cannot use the result and
+    /// has to repeat its cache lookup.
     async fn wait(
         &mut self,
         mut fetch: AwaitedFetch,
@@ -232,8 +238,9 @@ impl<'a> Miss<'a> {
             && (response.freshness.is_public || !key.needs_public)
     }
 
-    /// Answers with a response that another request has fetched. The response has to be one that the request could have got from the cache
-    /// when it began to wait. The request's own cache tags had not been purged since the fetch began, or it would not have waited.
+    /// Answers with a response that another request has fetched. The response has to be one that
+    /// the request could have got from the cache when it began to wait. The request's own cache
+    /// tags had not been purged since the fetch began, or it would not have waited.
     fn accept(&mut self, Offer { response, coming }: &Offer, joined: Instant) -> Option<Answer> {
         let usable = Usable {
             response: response.clone(),
@@ -266,8 +273,8 @@ impl<'a> Miss<'a> {
         ))))
     }
 
-    /// Answers the request from the result of the cache lookup, if it need not wait for a fetch. `source` is the cache result to report if
-    /// the response is fresh.
+    /// Answers the request from the result of the cache lookup, if it need not wait for a fetch.
+    /// `source` is the cache result to report if the response is fresh.
     fn without_waiting(
         &mut self,
         found: &Found,
@@ -292,7 +299,8 @@ impl<'a> Miss<'a> {
             .then_some(Err(Rejection::NotCached))
     }
 
-    /// Whether this request may be coalesced with others, so that one fetch from the endpoint serves them all.
+    /// Whether this request may be coalesced with others, so that one fetch from the endpoint
+    /// serves them all.
     fn may_share_fetch(&self, found: &Found) -> bool {
         let wants_own = self.asked.no_cache
             || self.asked.no_store
@@ -399,8 +407,8 @@ impl<'a> Miss<'a> {
         }
     }
 
-    /// Starts a background fetch to refresh the cache. Does nothing if the response is being fetched already, or if the service has no
-    /// room.
+    /// Starts a background fetch to refresh the cache. Does nothing if the response is being
+    /// fetched already, or if the service has no room.
     fn fetch_in_background(&mut self, found: &Found) {
         let now = self.now();
         let newer_than = self.newer_than(found);
@@ -474,7 +482,8 @@ impl<'a> Miss<'a> {
         }
     }
 
-    /// Whether the response is a 206 to the caller's range request, and the cache would store the complete 200 response.
+    /// Whether the response is a 206 to the caller's range request, and the cache would store the
+    /// complete 200 response.
     fn is_part_of_storable(&self, response: &Response<ResponseBody>) -> bool {
         let policy = &*self.route.policy;
         let wall = self.environment.world.wall_time();
@@ -491,7 +500,8 @@ impl<'a> Miss<'a> {
             && storing::judge(StatusCode::default(), response.headers(), &terms).is_ok()
     }
 
-    /// Returns the stale response if it may replace an error. A purge since the lookup is taken into account.
+    /// Returns the stale response if it may replace an error. A purge since the lookup is taken
+    /// into account.
     fn usable_against_errors(&self, stale: Option<&Usable>) -> Option<Usable> {
         let now = self.now();
         self.environment
@@ -569,8 +579,9 @@ impl<'a> Miss<'a> {
         now.key != before.key || response(&now) != response(before)
     }
 
-    /// Returns the earliest start time of a fetch whose response this request may use. An earlier fetch would predate the last purge, the
-    /// last change of the route's settings or the stale response that was found.
+    /// Returns the earliest start time of a fetch whose response this request may use. An earlier
+    /// fetch would predate the last purge, the last change of the route's settings or the stale
+    /// response that was found.
     fn newer_than(&self, found: &Found) -> Instant {
         let stale = found.usable.as_ref().map(|usable| &usable.response);
         let purged = self
@@ -612,7 +623,8 @@ pub(super) fn is_error(status: StatusCode) -> bool {
     matches!(status.as_u16(), 500 | 502..=504)
 }
 
-/// The request's headers, including the added and identity headers that are normally written only when the request is sent to the endpoint.
+/// The request's headers, including the added and identity headers that are normally written only
+/// when the request is sent to the endpoint.
 pub(super) fn sent_headers(
     forward: &PreparedForward<'_>,
     admitted: &AdmittedRequest<'_>,

@@ -1,4 +1,5 @@
-//! Streams a response body to the caller while the cache fetch keeps reading at its own pace. At most `body_max` is buffered in between.
+//! Streams a response body to the caller while the cache fetch keeps reading at its own pace. At
+//! most `body_max` is buffered in between.
 
 use crate::{
     cache::coming_body::{BodyPiece, BodyReader},
@@ -17,15 +18,17 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// An idle timeout that never expires in practice, for a body that a cache fetch relays to the caller. The route's idle timeout already
-/// applies where the fetch reads that body from the endpoint.
+/// An idle timeout that never expires in practice, for a body that a cache fetch relays to the
+/// caller. The route's idle timeout already applies where the fetch reads that body from the
+/// endpoint.
 const NO_IDLE_LIMIT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 pub(super) struct Relay(mpsc::UnboundedSender<RelayedFrame>);
 
 pub(super) enum RelayedFrame {
     Piece(BodyPiece),
-    /// The response is not cached. Holds the next frame and the rest of the body, which the caller then reads directly.
+    /// The response is not cached. Holds the next frame and the rest of the body, which the caller
+    /// then reads directly.
     Rest(Frame<Bytes>, ResponseBody),
     Error(ResponseError),
 }
@@ -80,7 +83,8 @@ impl BodyReader for Relay {
     }
 }
 
-/// Streams a body that is too large to cache to all requests that have begun to receive it, at the pace of the slowest.
+/// Streams a body that is too large to cache to all requests that have begun to receive it, at the
+/// pace of the slowest.
 pub(super) async fn pass_on(
     first: Frame<Bytes>,
     mut body: ResponseBody,

@@ -17,7 +17,8 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use smallvec::SmallVec;
 use std::time::Duration;
 
-/// A response extension that identifies the complete cached body being sent, so that its compressed forms can be cached, too.
+/// A response extension that identifies the complete cached body being sent, so that its compressed
+/// forms can be cached, too.
 #[derive(Clone, Copy)]
 pub(in crate::request) struct StoredBodyId {
     pub(in crate::request) id: u64,
@@ -68,7 +69,8 @@ pub(super) fn from_stored(
     Ok(response)
 }
 
-/// Builds a response whose body another request is fetching. Returns `None` if that fetch can no longer be joined.
+/// Builds a response whose body another request is fetching. Returns `None` if that fetch can no
+/// longer be joined.
 pub(super) fn from_coming(
     stored: &StoredResponse,
     age: Duration,
@@ -88,8 +90,9 @@ pub(super) fn from_coming(
     Some(response)
 }
 
-/// Turns a streamed response into a 304 if the caller's conditional headers call for one, and drops its body for `HEAD`. `conditions` are
-/// the conditional headers that were not sent to the endpoint.
+/// Turns a streamed response into a 304 if the caller's conditional headers call for one, and drops
+/// its body for `HEAD`. `conditions` are the conditional headers that were not sent to the
+/// endpoint.
 pub(super) fn from_streamed(
     response: Response<ResponseBody>,
     conditions: Option<&Conditions>,

@@ -26,8 +26,8 @@ use std::{future::poll_fn, pin::Pin};
 
 const STATUS: &str = "grpc-status";
 
-/// Whether the response needs gRPC handling: it has to be translated from gRPC, or the request body is still being uploaded, so that shoal
-/// may have to end the call with a status of its own.
+/// Whether the response needs gRPC handling: it has to be translated from gRPC, or the request body
+/// is still being uploaded, so that shoal may have to end the call with a status of its own.
 #[inline]
 pub(in crate::request) fn is_open(action: &PreparedAction<'_>, context: &RequestContext) -> bool {
     matches!(
@@ -57,8 +57,8 @@ pub(in crate::request) async fn finish(
 }
 
 impl PendingCall {
-    /// Translates the endpoint's response for the caller. The result is complete if the method sends one message, and is streamed
-    /// otherwise.
+    /// Translates the endpoint's response for the caller. The result is complete if the method
+    /// sends one message, and is streamed otherwise.
     pub(in crate::request) async fn finish(
         self,
         response: Response<ResponseBody>,
@@ -80,7 +80,8 @@ impl PendingCall {
     }
 }
 
-/// Makes a gRPC call end with a status if the rest of its request body is refused. Other responses stay as they are.
+/// Makes a gRPC call end with a status if the rest of its request body is refused. Other responses
+/// stay as they are.
 fn watch_upload(
     response: Response<ResponseBody>,
     context: CallContext<'_>,
@@ -183,8 +184,8 @@ impl Answer {
         }
     }
 
-    /// Waits for the first message of a streamed gRPC response and returns its translation, or returns the status if the call ends before
-    /// any message.
+    /// Waits for the first message of a streamed gRPC response and returns its translation, or
+    /// returns the status if the call ends before any message.
     async fn first_part(
         &mut self,
         answers: &mut AnswerStream,
@@ -211,7 +212,8 @@ impl Answer {
         }
     }
 
-    /// Adds the metadata from the gRPC trailers to the response headers, with `prefix` before each name.
+    /// Adds the metadata from the gRPC trailers to the response headers, with `prefix` before each
+    /// name.
     fn add_metadata(&mut self, metadata: &HeaderMap, prefix: &str) {
         for (name, value) in metadata.iter().filter(|(name, _)| is_metadata(name)) {
             if let Ok(name) = HeaderName::try_from(format!("{prefix}{name}")) {
@@ -249,7 +251,8 @@ fn split_trailers(frame: Frame<Bytes>) -> Result<(GrpcStatus, HeaderMap), BadAns
     ))
 }
 
-/// Whether a response header or trailer is the gRPC service's own metadata, and does not describe how the response was sent.
+/// Whether a response header or trailer is the gRPC service's own metadata, and does not describe
+/// how the response was sent.
 fn is_metadata(name: &HeaderName) -> bool {
     !is_about_encoding(name)
         && !matches!(

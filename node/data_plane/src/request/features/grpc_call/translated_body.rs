@@ -1,5 +1,5 @@
-//! A response body that translates an endpoint's gRPC messages for the caller. If the stream ends early, it reports the error in the
-//! caller's protocol.
+//! A response body that translates an endpoint's gRPC messages for the caller. If the stream ends
+//! early, it reports the error in the caller's protocol.
 
 use crate::{
     outbound::request_body::{UploadFailure, UploadStatus},
@@ -28,8 +28,9 @@ pub(super) enum Answers {
     Grpc,
 }
 
-/// Watches the request body of a gRPC call, which shoal may still refuse after the endpoint has begun its response. The call to the
-/// endpoint is cancelled then, and the response itself only shows that it breaks off.
+/// Watches the request body of a gRPC call, which shoal may still refuse after the endpoint has
+/// begun its response. The call to the endpoint is cancelled then, and the response itself only
+/// shows that it breaks off.
 pub(super) struct CallUpload {
     status: Option<Arc<UploadStatus>>,
     request_id: RequestId,
@@ -55,7 +56,8 @@ impl CallUpload {
 pub(crate) struct TranslatedBody {
     answers: Answers,
     upload: CallUpload,
-    /// The translated gRPC messages that were read before the caller got the response head. They are the first bytes of the body.
+    /// The translated gRPC messages that were read before the caller got the response head. They
+    /// are the first bytes of the body.
     first: Bytes,
     /// The error that ends the body, once the caller has been told of it.
     failed: Option<ResponseError>,
@@ -79,7 +81,8 @@ impl TranslatedBody {
         self.is_finished
     }
 
-    /// Translates a frame, or the end of the body, for the caller. `None` if there is nothing to send yet.
+    /// Translates a frame, or the end of the body, for the caller. `None` if there is nothing to
+    /// send yet.
     pub(crate) fn translate(
         &mut self,
         frame: Option<Frame<Bytes>>,
@@ -125,8 +128,9 @@ impl TranslatedBody {
         }))
     }
 
-    /// Returns translated output that has to be sent before more is read from the endpoint. It is produced piece by piece, because one
-    /// frame of compressed messages may expand to more than fits into memory.
+    /// Returns translated output that has to be sent before more is read from the endpoint. It is
+    /// produced piece by piece, because one frame of compressed messages may expand to more than
+    /// fits into memory.
     pub(crate) fn take_first(&mut self) -> Option<Frame<Bytes>> {
         if self.is_caller_told || self.is_finished {
             return None;
@@ -150,8 +154,9 @@ impl TranslatedBody {
         self.failed.take()
     }
 
-    /// Returns the frame that tells the caller why the translated gRPC response breaks off. It is returned once; then the error is
-    /// returned. If shoal itself has ended the call, the response ends normally with that frame, because callers ignore it otherwise.
+    /// Returns the frame that tells the caller why the translated gRPC response breaks off. It is
+    /// returned once; then the error is returned. If shoal itself has ended the call, the response
+    /// ends normally with that frame, because callers ignore it otherwise.
     pub(crate) fn break_off(
         &mut self,
         error: ResponseError,
@@ -186,7 +191,8 @@ impl TranslatedBody {
 }
 
 impl Answers {
-    /// Returns the frame that ends the response with this status. `None` if the caller's protocol cannot carry an error.
+    /// Returns the frame that ends the response with this status. `None` if the caller's protocol
+    /// cannot carry an error.
     fn last_frame(&mut self, status: GrpcStatus) -> Option<Frame<Bytes>> {
         data_frame(match self {
             Self::Json(answers) => answers.finish(Some(status)).ok()?,

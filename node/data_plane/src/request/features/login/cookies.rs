@@ -1,5 +1,5 @@
-//! Reads and writes the browser login cookies. `NAME` holds the session, `NAME+1` and so on hold the rest of a large session, and
-//! `NAME+start-LABEL` is for logins in progress.
+//! Reads and writes the browser login cookies. `NAME` holds the session, `NAME+1` and so on hold
+//! the rest of a large session, and `NAME+start-LABEL` is for logins in progress.
 //!
 //! With TLS their names begin with `__Host-`, so that no other host of the domain can set them.
 
@@ -19,14 +19,15 @@ use std::sync::LazyLock;
 
 const HOST_PREFIX: &str = "__Host-";
 
-/// The most bytes of a session in one cookie. Browsers drop a cookie whose name and value have more than 4,096 bytes.
+/// The most bytes of a session in one cookie. Browsers drop a cookie whose name and value have more
+/// than 4,096 bytes.
 const PART_SIZE: usize = 3_900;
 const PARTS_MAX: usize = 5;
 
 const START: &str = "start-";
 
-/// The most cookies of other browser tabs' pending logins that one response removes, because proxies limit the size of its head. The rest
-/// expire.
+/// The most cookies of other browser tabs' pending logins that one response removes, because
+/// proxies limit the size of its head. The rest expire.
 const REMOVED_MAX: usize = 16;
 
 /// The names and values of a request's login cookies. They are secrets, so they cannot be printed.
@@ -63,7 +64,8 @@ impl LoginCookies {
             .map(|taken| Box::new(Self(taken)))
     }
 
-    /// Whether the request has the first cookie of a login session, with encrypted content that `is_known` accepts.
+    /// Whether the request has the first cookie of a login session, with encrypted content that
+    /// `is_known` accepts.
     pub(super) fn has_session(headers: &HeaderMap, is_known: impl Fn(&[u8]) -> bool) -> bool {
         // One search costs less than splitting the cookies, and most requests have none of a login.
         static PREFIX: LazyLock<Finder<'static>> =
@@ -117,8 +119,8 @@ impl CookieJar<'_> {
             .collect()
     }
 
-    /// Reads the login session from the cookies, whatever its age. Also returns false if the cookie has to be encrypted again. Fails if a
-    /// logout has ended the session.
+    /// Reads the login session from the cookies, whatever its age. Also returns false if the cookie
+    /// has to be encrypted again. Fails if a logout has ended the session.
     pub(super) fn session(&self) -> Result<(Session, bool), SessionFault> {
         let opened = self.open()?;
         if opened
@@ -164,8 +166,8 @@ impl CookieJar<'_> {
         );
     }
 
-    /// Applies `change` to the latest of the cookies that identify the browser during logins, and removes the other such cookies, which
-    /// other tabs have created.
+    /// Applies `change` to the latest of the cookies that identify the browser during logins, and
+    /// removes the other such cookies, which other tabs have created.
     pub(super) fn keep_one_browser(
         &self,
         change: impl FnOnce(&Browser) -> Browser,
@@ -190,8 +192,8 @@ impl CookieJar<'_> {
         }
     }
 
-    /// Returns the first of these login sessions that fits into cookies, if need be without its ID token. `Err` says why none does, for
-    /// operators.
+    /// Returns the first of these login sessions that fits into cookies, if need be without its ID
+    /// token. `Err` says why none does, for operators.
     pub(super) fn first_that_fits(
         &self,
         sessions: impl Iterator<Item = Session>,
@@ -225,7 +227,8 @@ impl CookieJar<'_> {
             .seal("session", self.site.host())
             .close(session.id, session)
             .ok_or(SessionCookieError::NoKeyring)?;
-        // The rest of a head needs room, too. Otherwise every request of this browser would get 431.
+        // The rest of a head needs room, too. Otherwise every request of this browser would
+        // get 431.
         let max = (PARTS_MAX * PART_SIZE)
             .min(context.connection.settings.listener.bounds.head_size.0 as usize / 8 * 5);
         if sealed.len() > max {
@@ -272,8 +275,8 @@ impl CookieJar<'_> {
         }
     }
 
-    /// Sets one login cookie, and forbids downstream caches to store the response. The edits are applied after the node's own response
-    /// cache, so it never stores the cookie.
+    /// Sets one login cookie, and forbids downstream caches to store the response. The edits are
+    /// applied after the node's own response cache, so it never stores the cookie.
     fn set(&self, part: &str, value: &str, lifetime: u64, edits: &mut Vec<HeaderEdit>) {
         let secure = if self.site.is_https { "; Secure" } else { "" };
         let cookie = format!(

@@ -1,4 +1,5 @@
-//! Ends login sessions on all nodes, when the user signs out or the issuer sends a back-channel logout request.
+//! Ends login sessions on all nodes, when the user signs out or the issuer sends a back-channel
+//! logout request.
 
 use super::{
     LoginVisit,
@@ -29,7 +30,8 @@ use std::sync::Arc;
 const EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 const BODY_MAX: usize = 16 << 10;
 
-/// The maximum age of a logout token, in seconds. Replayed later, it would end the user's later sessions.
+/// The maximum age of a logout token, in seconds. Replayed later, it would end the user's later
+/// sessions.
 const TOKEN_AGE_MAX: u64 = 10 * 60;
 
 const CONFIRMATION: &str = "<form method=\"post\"><button>Sign out</button></form>\n\
@@ -58,7 +60,8 @@ pub(super) async fn by_user(visit: &LoginVisit, context: &mut RequestContext) ->
             Some(session) => end_session(&used.login, session, context).await,
             None => Ok(()),
         };
-        // The cookie of a further session stays until `done`, which sends the browser to that issuer, too.
+        // The cookie of a further session stays until `done`, which sends the browser to that
+        // issuer, too.
         if session.is_none() || first.is_none() || ended.is_err() || !visit.is_navigation {
             jar.remove_session(&mut context.service_edits);
         }
@@ -91,7 +94,8 @@ pub(super) async fn end_session(
     write(login, end, context).await
 }
 
-/// Redirects the browser to the issuer's logout. Otherwise the issuer's own session would sign the user in again at the next page.
+/// Redirects the browser to the issuer's logout. Otherwise the issuer's own session would sign the
+/// user in again at the next page.
 async fn to_issuer(
     visit: &LoginVisit,
     used: &UsedLogin,
@@ -115,7 +119,8 @@ async fn to_issuer(
         return redirect_to(303, &done, &[]);
     };
 
-    // OpenID Connect RP-Initiated Logout 1.0, section 2. What the operator has written takes precedence.
+    // OpenID Connect RP-Initiated Logout 1.0, section 2. What the operator has written takes
+    // precedence.
     let written: Vec<_> = policy
         .logout
         .parameters
@@ -240,7 +245,8 @@ enum LogoutTokenError {
     Stale,
 }
 
-/// Checks the claims of a logout token (Back-Channel Logout, section 2.6). An ID token must not pass for one.
+/// Checks the claims of a logout token (Back-Channel Logout, section 2.6). An ID token must not
+/// pass for one.
 fn check_logout_token(claims: &Claims, now: u64) -> Result<(), LogoutTokenError> {
     let members = claims.members();
     if !members

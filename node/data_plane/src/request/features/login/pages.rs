@@ -1,5 +1,5 @@
-//! Implements the authorization code flow (OpenID Connect Core, section 3.1): redirects a browser to the issuer, and creates a session when
-//! the browser returns.
+//! Implements the authorization code flow (OpenID Connect Core, section 3.1): redirects a browser
+//! to the issuer, and creates a session when the browser returns.
 
 use super::{LoginPath, LoginVisit, cookies::CookieJar, logout, refusal_page::start_link};
 use crate::{
@@ -26,8 +26,8 @@ pub(super) struct Failure(pub(super) LoginRefusal, pub(super) String);
 
 pub(super) type PageResult = Result<Response<ResponseBody>, Failure>;
 
-/// The reason for which a browser login is begun: the page to return to, and the configuration document of the route that has asked for the
-/// login.
+/// The reason for which a browser login is begun: the page to return to, and the configuration
+/// document of the route that has asked for the login.
 #[derive(Default)]
 struct Purpose<'a> {
     /// The path and query to return to after the login.
@@ -296,7 +296,8 @@ async fn callback(visit: &LoginVisit, context: &mut RequestContext) -> PageResul
     }
 }
 
-/// Completes a browser login at the issuer's callback: sets the session cookie, or returns why the login has to begin again.
+/// Completes a browser login at the issuer's callback: sets the session cookie, or returns why the
+/// login has to begin again.
 async fn complete(
     visit: &LoginVisit,
     used: &UsedLogin,

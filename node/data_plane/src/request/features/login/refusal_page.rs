@@ -1,5 +1,5 @@
-//! Builds the HTML page that tells a browser user why a route has refused the request, and what to do next. The status, error code and
-//! headers are the same as for a script.
+//! Builds the HTML page that tells a browser user why a route has refused the request, and what to
+//! do next. The status, error code and headers are the same as for a script.
 
 use super::is_navigation;
 use crate::request::{
@@ -34,7 +34,8 @@ pub(super) fn start_link(provider: &str, policy: &LoginPolicy, to: &str) -> Stri
     )
 }
 
-/// Returns the page to go back to after a login. For a submitted form, that is the page with the form.
+/// Returns the page to go back to after a login. For a submitted form, that is the page with the
+/// form.
 fn page_to_return_to(parts: &Parts) -> &str {
     let said = |name: &str| parts.headers.get(name)?.to_str().ok();
     let page = match parts.method {
@@ -46,8 +47,8 @@ fn page_to_return_to(parts: &Parts) -> &str {
 }
 
 impl RefusalPage {
-    /// Returns the page that explains a rejection to the user. `None` unless a browser navigates, its login could help, and `errors` of the
-    /// route has no page for the case.
+    /// Returns the page that explains a rejection to the user. `None` unless a browser navigates,
+    /// its login could help, and `errors` of the route has no page for the case.
     pub(in crate::request) fn of(
         rejection: &Rejection,
         parts: &Parts,

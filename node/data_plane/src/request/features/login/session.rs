@@ -1,4 +1,5 @@
-//! Authenticates a caller by its session cookie, refreshes the session when that is due, and lets open streams watch for its logout.
+//! Authenticates a caller by its session cookie, refreshes the session when that is due, and lets
+//! open streams watch for its logout.
 
 use super::{Site, cookies::CookieJar};
 use crate::{
@@ -21,12 +22,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// How long a request waits for a session refresh that it can do without. `LONG_WAIT` is for a refresh that it needs.
+/// How long a request waits for a session refresh that it can do without. `LONG_WAIT` is for a
+/// refresh that it needs.
 const SHORT_WAIT: Duration = Duration::from_secs(2);
 const LONG_WAIT: Duration = Duration::from_secs(20);
 
-/// The most times that a login session is refreshed for one request. More than one may be needed, because a refresh can return a cached
-/// result that is itself due for a refresh.
+/// The most times that a login session is refreshed for one request. More than one may be needed,
+/// because a refresh can return a cached result that is itself due for a refresh.
 const ROUNDS_MAX: usize = 4;
 
 /// The least time between two logout checks of an open stream. Each revocation wakes all of them.
@@ -35,7 +37,8 @@ const LOGOUT_PAUSE: Duration = Duration::from_millis(250);
 /// A future that completes once a logout has ended a session.
 pub(crate) type Logout = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
-/// A signed-in caller's identity, and the header edit that passes its access token on to the endpoint.
+/// A signed-in caller's identity, and the header edit that passes its access token on to the
+/// endpoint.
 pub(in crate::request) type SignedIn = (Arc<Identity>, Option<HeaderEdit>);
 
 /// A login session from a request's cookies that has not ended, but may need a refresh.
@@ -106,7 +109,8 @@ pub(in crate::request) fn from_cookie(
     }
 }
 
-/// Returns the header edits that remove an unreadable session cookie, so that the browser does not send it with every request.
+/// Returns the header edits that remove an unreadable session cookie, so that the browser does not
+/// send it with every request.
 #[cold]
 pub(in crate::request) fn removal_of_cookie(
     login: &LiveLogin,
@@ -124,7 +128,8 @@ pub(in crate::request) fn removal_of_cookie(
     edits
 }
 
-/// Returns a future that completes when a logout ends the caller's session. `None` for a caller without a session.
+/// Returns a future that completes when a logout ends the caller's session. `None` for a caller
+/// without a session.
 pub(in crate::request) fn logout_of(
     caller: Option<&Identity>,
     environment: &RequestEnvironment,
@@ -144,7 +149,8 @@ pub(in crate::request) fn logout_of(
     }))
 }
 
-/// Refreshes the session if possible, and sends the browser its new cookie. Returns `Err(None)` if the session is temporarily unusable.
+/// Refreshes the session if possible, and sends the browser its new cookie. Returns `Err(None)` if
+/// the session is temporarily unusable.
 pub(in crate::request) async fn renew(
     mut shown: ShownSession,
     (provider, login): (&LiveProvider, &Arc<LiveLogin>),
@@ -258,7 +264,8 @@ pub(in crate::request) async fn renew(
     }
 }
 
-/// Ends a login session whose cookie cannot be set: removes its cookies, and notes `why` for operators.
+/// Ends a login session whose cookie cannot be set: removes its cookies, and notes `why` for
+/// operators.
 fn give_up(why: String, jar: &CookieJar<'_>, context: &mut RequestContext) -> Option<SessionFault> {
     context.note_login(why);
     jar.remove_session(&mut context.service_edits);

@@ -1,5 +1,5 @@
-//! Tells MCP clients where to get a token: provides the OAuth protected resource metadata (RFC 9728), and the `WWW-Authenticate` challenge
-//! that links to it.
+//! Tells MCP clients where to get a token: provides the OAuth protected resource metadata (RFC
+//! 9728), and the `WWW-Authenticate` challenge that links to it.
 
 use crate::{
     live::snapshot::{LiveRoute, Snapshot},
@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 
 const METADATA_PATH: &str = "/.well-known/oauth-protected-resource";
 
-/// Returns the resource metadata that a request asks for. `None` if its path is not that of a route with `mcp` whose tokens have a known
-/// issuer.
+/// Returns the resource metadata that a request asks for. `None` if its path is not that of a route
+/// with `mcp` whose tokens have a known issuer.
 #[cold]
 pub(in crate::request) fn metadata(
     checked: &CheckedRequest<'_>,
@@ -64,9 +64,9 @@ pub(in crate::request) fn metadata(
     Some(metadata)
 }
 
-/// Adds the URL of the OAuth resource metadata and the required scopes to the `WWW-Authenticate` challenge for a refused MCP client.
-/// `routes` are the route and its variant for the called tool. The scopes of both are named, because a client asks for a token with exactly
-/// the named scopes.
+/// Adds the URL of the OAuth resource metadata and the required scopes to the `WWW-Authenticate`
+/// challenge for a refused MCP client. `routes` are the route and its variant for the called tool.
+/// The scopes of both are named, because a client asks for a token with exactly the named scopes.
 #[cold]
 pub(in crate::request) fn with_challenge(
     mut why: Rejection,
@@ -147,7 +147,8 @@ fn token_policies(route: &Route) -> impl Iterator<Item = &TokenPolicy> {
     })
 }
 
-/// Returns the scopes of a route and its operation, as their first issuer wants them in a request for a token.
+/// Returns the scopes of a route and its operation, as their first issuer wants them in a request
+/// for a token.
 fn scopes_to_ask_for(routes: [&Route; 2], resource: &str) -> BTreeSet<String> {
     let scopes: BTreeSet<String> = routes
         .iter()
@@ -160,7 +161,8 @@ fn scopes_to_ask_for(routes: [&Route; 2], resource: &str) -> BTreeSet<String> {
     else {
         return scopes;
     };
-    // Entra ID takes a scope without its application for one of Microsoft Graph, and refuses a request without any.
+    // Entra ID takes a scope without its application for one of Microsoft Graph, and refuses a
+    // request without any.
     let scopes = if scopes.is_empty() {
         [".default".to_string()].into()
     } else {
@@ -193,7 +195,8 @@ fn entra_application(policy: &TokenPolicy, issuer: &str, resource: &str) -> Opti
     })
 }
 
-/// Returns the issuer of a policy's tokens, if it is known. `cluster` is the issuer of the cluster's own tokens.
+/// Returns the issuer of a policy's tokens, if it is known. `cluster` is the issuer of the
+/// cluster's own tokens.
 fn issuer(policy: &TokenPolicy, cluster: &str) -> Option<String> {
     Some(match (&policy.issuer, &policy.keys) {
         (_, TokenKeySource::Cluster) => cluster.into(),

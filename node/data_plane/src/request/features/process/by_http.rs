@@ -1,5 +1,6 @@
-//! Calls an external processor over plain HTTP with a copy of the request. A 2xx response lets the request pass, a 3xx or 4xx response is
-//! returned to the caller, and anything else counts as a failure of the processor.
+//! Calls an external processor over plain HTTP with a copy of the request. A 2xx response lets the
+//! request pass, a 3xx or 4xx response is returned to the caller, and anything else counts as a
+//! failure of the processor.
 
 use super::{Asked, ProcessorError, Stop, connection::Connection};
 use crate::{
@@ -15,8 +16,8 @@ use http::{HeaderMap, StatusCode, header, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Limited};
 use std::sync::Arc;
 
-/// The maximum body size of a processor's refusal that is passed to the caller, in bytes. Every response of the processor is read up to
-/// this size, so that the connection can be reused.
+/// The maximum body size of a processor's refusal that is passed to the caller, in bytes. Every
+/// response of the processor is read up to this size, so that the connection can be reused.
 const ANSWER_MAX: usize = 64 << 10;
 
 pub(super) async fn ask(

@@ -1,5 +1,5 @@
-//! Validates the changes that an external processor asks for by the same rules as a caller's request head, and applies them. Each change is
-//! applied completely or not at all.
+//! Validates the changes that an external processor asks for by the same rules as a caller's
+//! request head, and applies them. Each change is applied completely or not at all.
 
 use super::error::{ProcessedPathError, ProcessorError};
 use crate::{
@@ -120,7 +120,8 @@ impl HeadChange {
         })?;
         self.edits.push(match action {
             _ if option.append.is_some_and(|append| append.value) => HeaderEdit::Add(name, value),
-            // Envoy replaces a header unless `append` is true, and the first of these is what is sent if nothing is said.
+            // Envoy replaces a header unless `append` is true, and the first of these is what is
+            // sent if nothing is said.
             HeaderAppendAction::AppendIfExistsOrAdd
             | HeaderAppendAction::OverwriteIfExistsOrAdd => HeaderEdit::Set(name, value),
             HeaderAppendAction::AddIfAbsent => HeaderEdit::AddIfAbsent(name, value),
@@ -129,7 +130,8 @@ impl HeadChange {
         Ok(())
     }
 
-    /// Returns the headers with the edits applied. A header that only shoal may write can only be set to its current value.
+    /// Returns the headers with the edits applied. A header that only shoal may write can only be
+    /// set to its current value.
     pub(super) fn applied_to(&self, headers: &HeaderMap) -> Result<HeaderMap, ProcessorError> {
         let changes = |edit: &&HeaderEdit| match edit {
             HeaderEdit::Remove(name) => headers.contains_key(name),
@@ -306,8 +308,8 @@ impl ShownRequest {
         }
     }
 
-    /// Hands the external processors' changes to the steps that build the request for the endpoint. The route stays the one that was
-    /// chosen.
+    /// Hands the external processors' changes to the steps that build the request for the endpoint.
+    /// The route stays the one that was chosen.
     pub(super) fn apply(
         self,
         admitted: &mut AdmittedRequest<'_>,
@@ -417,8 +419,9 @@ impl ProcessedHeaders {
         self.0.iter().map(|(name, _)| name)
     }
 
-    /// Writes the headers that external processors have changed into `headers`, replacing their values. To be called after credentials and
-    /// hop-by-hop headers have been removed, so that a caller cannot get a processor's header removed with them.
+    /// Writes the headers that external processors have changed into `headers`, replacing their
+    /// values. To be called after credentials and hop-by-hop headers have been removed, so that a
+    /// caller cannot get a processor's header removed with them.
     pub(in crate::request) fn insert_into(&self, headers: &mut HeaderMap) {
         for (name, values) in &self.0 {
             headers.remove(name);

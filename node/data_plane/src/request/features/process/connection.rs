@@ -1,4 +1,5 @@
-//! Sends a request to an external processor's service. Failures count against the health of that service, never of the route's service.
+//! Sends a request to an external processor's service. Failures count against the health of that
+//! service, never of the route's service.
 
 use super::{ProcessorError, Stop};
 use crate::{
@@ -18,7 +19,8 @@ use http::{HeaderMap, Method, Response, uri::PathAndQuery};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-/// A request to an external processor's service. It counts as in flight at the endpoint until it is dropped.
+/// A request to an external processor's service. It counts as in flight at the endpoint until it is
+/// dropped.
 pub(super) struct Connection {
     pub(super) processor: Arc<LiveProcessor>,
     pub(super) world: Arc<dyn World>,
@@ -52,7 +54,8 @@ impl Connection {
         self.due = (self.world.now() + self.timeout).into();
     }
 
-    /// Applies the timeout that a processor asks for, if it is within its `timeout_max`. Returns whether it is.
+    /// Applies the timeout that a processor asks for, if it is within its `timeout_max`. Returns
+    /// whether it is.
     pub(super) fn wait_for(&mut self, wished: Duration) -> bool {
         let is_granted =
             (Duration::from_millis(1)..=self.processor.config.timeout_max).contains(&wished);
@@ -63,7 +66,8 @@ impl Connection {
         is_granted
     }
 
-    /// Sends a request to the external processor. The request is treated as idempotent, so it is retried at another endpoint like a GET.
+    /// Sends a request to the external processor. The request is treated as idempotent, so it is
+    /// retried at another endpoint like a GET.
     pub(super) async fn send(
         &mut self,
         (method, path): (Method, PathAndQuery),

@@ -1,4 +1,5 @@
-//! The errors of both protocols for external processors. They name headers, but hold no values, which may be credentials.
+//! The errors of both protocols for external processors. They name headers, but hold no values,
+//! which may be credentials.
 
 use crate::{
     protocol::request_target::TargetError,
@@ -12,7 +13,8 @@ use http::{
 };
 use std::{error::Error, time::Duration};
 
-/// Why a processor was not asked, has not answered, or has given an invalid answer. In the messages, "it" is the processor.
+/// Why a processor was not asked, has not answered, or has given an invalid answer. In the
+/// messages, "it" is the processor.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProcessorError {
     #[error("the body may be too large to show")]

@@ -1,5 +1,5 @@
-//! Calls an external processor with Envoy's `ext_proc` protocol. Each request gets one gRPC stream, on which each set of headers and each
-//! complete body is sent as one message.
+//! Calls an external processor with Envoy's `ext_proc` protocol. Each request gets one gRPC stream,
+//! on which each set of headers and each complete body is sent as one message.
 
 mod incoming;
 mod messages;
@@ -36,14 +36,16 @@ use tokio::sync::mpsc;
 
 pub(in crate::request) struct Stream {
     connection: Connection,
-    /// Sends encoded messages to the external processor. The channel is unbounded, but holds at most two buffers, because each message
-    /// waits for its answer.
+    /// Sends encoded messages to the external processor. The channel is unbounded, but holds at
+    /// most two buffers, because each message waits for its answer.
     to_processor: mpsc::UnboundedSender<Bytes>,
     incoming: Incoming,
-    /// The parts of the request and response that the external processor is sent: the configured ones, until it asks for others.
+    /// The parts of the request and response that the external processor is sent: the configured
+    /// ones, until it asks for others.
     modes: Modes,
     memory: MemoryBudget,
-    /// A note for the access log from the processor's handling of the request, kept until it has seen the response.
+    /// A note for the access log from the processor's handling of the request, kept until it has
+    /// seen the response.
     remark: Option<String>,
 }
 
@@ -60,7 +62,8 @@ impl Stream {
         Self { remark, ..self }
     }
 
-    /// Shows the request to a processor. Returns the stream if the processor waits for the response.
+    /// Shows the request to a processor. Returns the stream if the processor waits for the
+    /// response.
     pub(super) async fn show_request(
         processor: &Arc<LiveProcessor>,
         mut asked: Asked<'_, '_>,
@@ -177,7 +180,8 @@ impl Stream {
             )
             .map_err(Stop::Failed)?;
         if let Some(body) = change.body {
-            // The connection can carry another request only once the caller's own body has been read.
+            // The connection can carry another request only once the caller's own body has been
+            // read.
             let before = asked
                 .whole_body(self.processor(), ShownPart::Body, context)
                 .await?;
@@ -259,8 +263,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Applies an external processor's change to the response. `shown` holds the body that was sent to the processor, and is updated to the
-    /// new body.
+    /// Applies an external processor's change to the response. `shown` holds the body that was sent
+    /// to the processor, and is updated to the new body.
     fn change_response(
         &self,
         change: Change,
@@ -383,8 +387,8 @@ impl Stream {
         Ok(change)
     }
 
-    /// Waits for the processor's next answer. A message that asks for another timeout is no answer, whatever else it has. One such request
-    /// is granted for each answer.
+    /// Waits for the processor's next answer. A message that asks for another timeout is no answer,
+    /// whatever else it has. One such request is granted for each answer.
     async fn answer(&mut self) -> Result<Option<ProcessingResponse>, Stop> {
         let mut is_granted = false;
         // The timeout ends this loop.
@@ -450,8 +454,8 @@ impl Stream {
         }
     }
 
-    /// Closes the gRPC stream and, unless the external processor has failed, waits in the background for it to end its side. The processor
-    /// would log a stream reset as an error.
+    /// Closes the gRPC stream and, unless the external processor has failed, waits in the
+    /// background for it to end its side. The processor would log a stream reset as an error.
     fn close(self, ended: &Result<(), Stop>) {
         let Self {
             mut connection,

@@ -17,7 +17,8 @@ pub(super) struct StoredBody {
     /// `None` once all is read, because the endpoint may take long to respond.
     file: Option<Arc<UploadFile>>,
     left: u64,
-    /// The mutex is never locked: it lets the body be shared between threads, which the future alone does not.
+    /// The mutex is never locked: it lets the body be shared between threads, which the future
+    /// alone does not.
     reading: Mutex<Option<BoxFuture<'static, io::Result<Vec<u8>>>>>,
 }
 

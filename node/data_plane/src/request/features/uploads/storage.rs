@@ -1,4 +1,5 @@
-//! The unnamed files of buffered uploads, within the node's `upload_space`. No worker waits for the disk.
+//! The unnamed files of buffered uploads, within the node's `upload_space`. No worker waits for the
+//! disk.
 
 use bytes::Bytes;
 use cluster::{DiskFile, World, offload};
@@ -15,7 +16,8 @@ use std::{
 };
 use tokio::{runtime::Handle, sync::Semaphore};
 
-/// The most threads that work on these files, so that a disk that hangs leaves some for the node's other blocking work.
+/// The most threads that work on these files, so that a disk that hangs leaves some for the node's
+/// other blocking work.
 const THREADS_MAX: usize = 8;
 
 /// The time for one operation, including its wait for a thread.
@@ -202,8 +204,8 @@ impl UploadFile {
 }
 
 impl Drop for UploadFile {
-    /// The space counts as free at once, so that one refusal lets the other uploads go on. Closing the file frees its blocks, which
-    /// waits for the disk.
+    /// The space counts as free at once, so that one refusal lets the other uploads go on. Closing
+    /// the file frees its blocks, which waits for the disk.
     fn drop(&mut self) {
         self.storage.used.fetch_sub(self.length, Relaxed);
         let (file, storage, world) = (self.file.take(), self.storage.clone(), self.world.clone());

@@ -9,13 +9,15 @@ use strum::{EnumCount, VariantArray};
 pub(super) struct AcceptedCodings {
     /// The weight of each coding, in the order of the variants of [`ContentCoding`].
     weights: [u16; ContentCoding::COUNT],
-    /// The weight of an uncompressed response. `None` if the caller gives none, which accepts it after all others.
+    /// The weight of an uncompressed response. `None` if the caller gives none, which accepts it
+    /// after all others.
     original: Option<u16>,
 }
 
 impl AcceptedCodings {
-    /// Parses `Accept-Encoding`. Without the field no coding is accepted: the standard allows any then, but many such callers can decode
-    /// none. Entries that cannot be understood accept nothing either.
+    /// Parses `Accept-Encoding`. Without the field no coding is accepted: the standard allows any
+    /// then, but many such callers can decode none. Entries that cannot be understood accept
+    /// nothing either.
     pub(super) fn of(headers: &HeaderMap) -> Self {
         let mut named = [None; ContentCoding::COUNT];
         let mut original = None;
@@ -65,7 +67,8 @@ impl AcceptedCodings {
         self.original == Some(0)
     }
 
-    /// Returns the codings that the caller weights at least as high as no compression, the best first.
+    /// Returns the codings that the caller weights at least as high as no compression, the best
+    /// first.
     pub(super) fn in_order(&self) -> Vec<ContentCoding> {
         let mut codings = ContentCoding::VARIANTS.to_vec();
         codings.retain(|coding| {
@@ -75,7 +78,8 @@ impl AcceptedCodings {
         codings
     }
 
-    /// The coding that the caller prefers. `None` if it accepts none, or prefers a response without one.
+    /// The coding that the caller prefers. `None` if it accepts none, or prefers a response without
+    /// one.
     pub(super) fn preferred(&self) -> Option<ContentCoding> {
         let weight = |coding: &ContentCoding| self.weights[*coding as usize];
         // Of equal ones, `max_by_key` returns the last.

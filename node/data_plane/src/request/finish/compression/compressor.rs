@@ -1,7 +1,8 @@
 //! Compresses the body of a response on its way to the caller.
 //!
-//! Whenever the endpoint pauses, the compressor is flushed, so that the caller gets all data received so far. While more data is ready, the
-//! task compresses a limited amount at a time and then yields, so that the thread can serve other requests.
+//! Whenever the endpoint pauses, the compressor is flushed, so that the caller gets all data
+//! received so far. While more data is ready, the task compresses a limited amount at a time and
+//! then yields, so that the thread can serve other requests.
 
 use super::{ContentCoding, encoder::Encoder};
 use crate::bodies::memory::ReservedMemory;
@@ -17,11 +18,12 @@ use std::{
 /// The number of bytes that are compressed before the task yields, which takes about 0.2 ms.
 const TURN: usize = 16 * 1024;
 
-/// The bytes that each frame counts against the compression budget in addition to its data, so that the task also yields if an endpoint
-/// sends many tiny frames.
+/// The bytes that each frame counts against the compression budget in addition to its data, so that
+/// the task also yields if an endpoint sends many tiny frames.
 const FRAME_COST: usize = 64;
 
-/// The least compressed output, in bytes, that is sent to the caller at once. Less is held back until more follows or the endpoint pauses.
+/// The least compressed output, in bytes, that is sent to the caller at once. Less is held back
+/// until more follows or the endpoint pauses.
 const OUTPUT_MIN: usize = 8 * 1024;
 
 pub(crate) struct Compressor {
@@ -162,7 +164,8 @@ impl Compressor {
             .map_or(Ok(Bytes::new()), |(encoder, _)| encoder.finish())
     }
 
-    /// Ends the body with an error, after the data that came before it. The compressed stream is left unterminated, which decoders detect.
+    /// Ends the body with an error, after the data that came before it. The compressed stream is
+    /// left unterminated, which decoders detect.
     fn fail(&mut self, error: ResponseError) -> Bytes {
         let rest = if self.is_holding {
             self.flush().unwrap_or_default()

@@ -1,7 +1,8 @@
-//! A common interface to the gzip, Brotli and zstd compressors. Each writes into a buffer that is emptied between writes.
+//! A common interface to the gzip, Brotli and zstd compressors. Each writes into a buffer that is
+//! emptied between writes.
 //!
-//! The compression levels and window sizes are chosen to limit memory use. Higher levels take several times the CPU time to save a few
-//! percent of the size.
+//! The compression levels and window sizes are chosen to limit memory use. Higher levels take
+//! several times the CPU time to save a few percent of the size.
 
 use super::ContentCoding;
 use brotli::{CompressorWriter, enc::BrotliEncoderParams};
@@ -32,7 +33,8 @@ pub(super) enum Encoder {
 }
 
 impl Encoder {
-    /// Creates the encoder for a coding. With a known `length`, zstd takes no more memory than it needs.
+    /// Creates the encoder for a coding. With a known `length`, zstd takes no more memory than it
+    /// needs.
     pub(super) fn new(coding: ContentCoding, length: Option<u64>) -> Self {
         match coding {
             ContentCoding::Zstd => {

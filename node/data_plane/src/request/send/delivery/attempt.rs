@@ -1,5 +1,5 @@
-//! Sends one queued message to the queue's service. The response decides whether the message is complete, is retried, or becomes a dead
-//! letter.
+//! Sends one queued message to the queue's service. The response decides whether the message is
+//! complete, is retried, or becomes a dead letter.
 
 use super::log_line::EndedAttempt;
 use crate::{
@@ -30,7 +30,8 @@ use http_body_util::BodyExt as _;
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// How many bytes of the response to a queue delivery are read, so that its connection can be reused.
+/// How many bytes of the response to a queue delivery are read, so that its connection can be
+/// reused.
 const ANSWER_MAX: usize = 64 << 10;
 /// How long the body of the response to a queue delivery is read.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,8 +44,8 @@ pub(super) struct Delivery {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) live: Arc<LiveQueue>,
     pub(super) queue: Arc<Queue>,
-    /// Reserves the message's size during delivery, both in the node's memory budget for bodies and in the part of it that deliveries may
-    /// use.
+    /// Reserves the message's size during delivery, both in the node's memory budget for bodies and
+    /// in the part of it that deliveries may use.
     pub(super) _memory: (ReservedMemory, OwnedSemaphorePermit),
 }
 
@@ -53,15 +54,16 @@ enum Answer {
     Done,
     /// The delivery of the queued message has failed, but another attempt may succeed.
     Failed,
-    /// The service takes no queued message now, so delivery is postponed. The value is its `Retry-After`, if any.
+    /// The service takes no queued message now, so delivery is postponed. The value is its
+    /// `Retry-After`, if any.
     Busy(Option<Duration>),
     /// The service has refused the queued message permanently, so it is not retried.
     Refused,
 }
 
 impl Delivery {
-    /// Attempts one delivery. `place` is `None` if the message has expired. Returns the entry, the outcome and the delay before a first
-    /// retry.
+    /// Attempts one delivery. `place` is `None` if the message has expired. Returns the entry, the
+    /// outcome and the delay before a first retry.
     pub(super) async fn run(
         self,
         mut entry: Entry,
@@ -149,7 +151,8 @@ impl Delivery {
         outcome
     }
 
-    /// Sends a message to the service. The returned string says what happened and, after a colon, how the response body began.
+    /// Sends a message to the service. The returned string says what happened and, after a colon,
+    /// how the response body began.
     async fn send(
         &self,
         message: &Message,
@@ -222,7 +225,8 @@ impl Delivery {
             }
         };
         attempts.end(world.now(), answer != Answer::Done, None);
-        // A trial judges these. It is no fault of a change that a service asks for patience, or that an earlier delivery ends badly.
+        // A trial judges these. It is no fault of a change that a service asks for patience, or
+        // that an earlier delivery ends badly.
         if status.as_u16() != 429
             && Arc::ptr_eq(
                 &self.snapshot.gateway,
@@ -231,7 +235,8 @@ impl Delivery {
         {
             self.queue.status().answers.add(status.as_u16(), 1);
         }
-        // When all endpoints fail their probes they still get requests, and what they answer says nothing about the message.
+        // When all endpoints fail their probes they still get requests, and what they answer says
+        // nothing about the message.
         let answer = if answer != Answer::Done && status.is_server_error() && self.fails_probes() {
             answer.or_busy()
         } else {
@@ -341,7 +346,8 @@ impl Delivery {
 }
 
 impl Answer {
-    /// Classifies the response to a delivery by its status. `retried` are the statuses that the queue is configured to retry.
+    /// Classifies the response to a delivery by its status. `retried` are the statuses that the
+    /// queue is configured to retry.
     fn of(status: u16, retry_after: Option<Duration>, retried: Option<&[u16]>) -> Self {
         match status {
             200..300 => Self::Done,

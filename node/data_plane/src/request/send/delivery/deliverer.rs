@@ -1,4 +1,5 @@
-//! Delivers the messages of one queue as its schedule and its limits allow, and records what becomes of them.
+//! Delivers the messages of one queue as its schedule and its limits allow, and records what
+//! becomes of them.
 
 use super::{RECOVERY, attempt::Delivery};
 use crate::{
@@ -23,24 +24,28 @@ use std::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-/// How soon delivery tries again when other nodes have all slots, the service is overloaded, or there is no memory for a message.
+/// How soon delivery tries again when other nodes have all slots, the service is overloaded, or
+/// there is no memory for a message.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
 pub(super) struct Deliverer {
     queue: Arc<Queue>,
     environment: Arc<RequestEnvironment>,
     schedule: Schedule,
-    /// The running deliveries. Each returns its entry, its outcome and the delay before a first retry.
+    /// The running deliveries. Each returns its entry, its outcome and the delay before a first
+    /// retry.
     deliveries: JoinSet<(Entry, Outcome, Duration)>,
     unrecorded: Vec<(Position, Progress)>,
-    /// The position up to which the queue's files have been read. `None` until they have been read once.
+    /// The position up to which the queue's files have been read. `None` until they have been read
+    /// once.
     read_up_to: Option<Position>,
-    /// The position of the first message received on the current broker connection. Earlier messages have gone back to the broker for
-    /// redelivery. `None` for a queue on disk.
+    /// The position of the first message received on the current broker connection. Earlier
+    /// messages have gone back to the broker for redelivery. `None` for a queue on disk.
     first_held: Option<Position>,
 }
 
-/// A future that records delivery outcomes on disk. It yields any further messages that it has read, and those that operators have removed.
+/// A future that records delivery outcomes on disk. It yields any further messages that it has
+/// read, and those that operators have removed.
 type DiskWork = BoxFuture<'static, io::Result<(Option<Chunk>, Vec<Position>)>>;
 
 impl Deliverer {
@@ -149,8 +154,8 @@ impl Deliverer {
         }
     }
 
-    /// Tells the broker connection which messages to acknowledge as finished, and how many more to fetch. Returns whether an
-    /// acknowledgement has yet to be sent to the broker.
+    /// Tells the broker connection which messages to acknowledge as finished, and how many more to
+    /// fetch. Returns whether an acknowledgement has yet to be sent to the broker.
     fn tell_broker(&mut self) -> bool {
         let link = &self.queue.broker;
         let snapshot = self.environment.snapshot.load();
@@ -216,7 +221,8 @@ impl Deliverer {
         }))
     }
 
-    /// Starts the deliveries that may begin now. Returns the time until more may begin, if that depends only on time.
+    /// Starts the deliveries that may begin now. Returns the time until more may begin, if that
+    /// depends only on time.
     fn begin_deliveries(&mut self, now: Instant) -> Option<Duration> {
         let snapshot = self.environment.snapshot.load_full();
         let live = snapshot.queue(&self.queue.name)?;
@@ -279,8 +285,8 @@ impl Deliverer {
     }
 }
 
-/// Admits one delivery from a queue: takes a slot of its concurrency limit (`at_once`) and a token of its rate limit (`rate`). The error
-/// says when to ask again.
+/// Admits one delivery from a queue: takes a slot of its concurrency limit (`at_once`) and a token
+/// of its rate limit (`rate`). The error says when to ask again.
 fn admit(
     live: &LiveQueue,
     environment: &RequestEnvironment,

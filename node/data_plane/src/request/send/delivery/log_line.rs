@@ -1,5 +1,5 @@
-//! Records a delivery attempt of a queued message in the access log and the recent requests. It does not count as usage, because the
-//! request that enqueued the message already did.
+//! Records a delivery attempt of a queued message in the access log and the recent requests. It
+//! does not count as usage, because the request that enqueued the message already did.
 
 use super::attempt::Delivery;
 use crate::{
@@ -20,7 +20,8 @@ use std::{net::Ipv4Addr, time::Duration};
 
 /// How an attempt has ended.
 pub(super) struct EndedAttempt {
-    /// The status of the service's response to the queued message, or else that of the error that shoal would have sent a caller.
+    /// The status of the service's response to the queued message, or else that of the error that
+    /// shoal would have sent a caller.
     pub(super) status: StatusCode,
     pub(super) error_code: Option<ErrorCode>,
     pub(super) bytes_out: u64,

@@ -1,6 +1,7 @@
 //! Moves a queue's messages to another queue, or to the same queue's new storage backend.
 //!
-//! The destination confirms each message before the source removes it, so a failure in between causes a duplicate delivery, never a loss.
+//! The destination confirms each message before the source removes it, so a failure in between
+//! causes a duplicate delivery, never a loss.
 
 use crate::{
     membership::member_api::QueueCommands,
@@ -132,7 +133,8 @@ impl RequestEnvironment {
         Ok(())
     }
 
-    /// Moves the messages that are left in Redis under the name of the queue `from` to the queue `to`.
+    /// Moves the messages that are left in Redis under the name of the queue `from` to the queue
+    /// `to`.
     pub async fn move_stream(
         &self,
         from: &Queue,
@@ -181,7 +183,8 @@ impl RequestEnvironment {
         Ok(())
     }
 
-    /// Stores messages in the queue `to`. Returns how many it has confirmed, and the error if not all.
+    /// Stores messages in the queue `to`. Returns how many it has confirmed, and the error if not
+    /// all.
     async fn give(
         &self,
         messages: Vec<Message>,

@@ -1,4 +1,5 @@
-//! Runs one upstream attempt: sends the request to one endpoint over one connection, and waits for a response or a failure.
+//! Runs one upstream attempt: sends the request to one endpoint over one connection, and waits for
+//! a response or a failure.
 
 use super::{
     AttemptDeadlines, CallBody, Caller, ForwardContext, UpstreamRequest,
@@ -33,13 +34,14 @@ pub(super) struct Attempt<'a> {
     upstream: Arc<Upstream>,
     /// The index of the endpoint among those of the service.
     pub(super) endpoint: usize,
-    /// Whether the endpoint has failed other requests, and this one finds out whether it has recovered.
+    /// Whether the endpoint has failed other requests, and this one finds out whether it has
+    /// recovered.
     pub(super) is_trial: bool,
     started: Instant,
     deadlines: &'a AttemptDeadlines<'a>,
     connection: AttemptConnection,
-    /// The connection to this endpoint that the caller has authenticated and that no other caller may share. `None` once the attempt uses
-    /// it.
+    /// The connection to this endpoint that the caller has authenticated and that no other caller
+    /// may share. `None` once the attempt uses it.
     private: Option<Box<UpstreamH1>>,
     expected: ExpectedAnswer,
     /// The HTTP status that the response counts as, if it is a gRPC failure.
@@ -50,7 +52,8 @@ pub(super) struct Attempt<'a> {
 enum ExpectedAnswer {
     Http,
     Grpc,
-    /// The response to a gRPC call that is retried if it fails before its first message. The head is therefore held back.
+    /// The response to a gRPC call that is retried if it fails before its first message. The head
+    /// is therefore held back.
     RepeatableGrpc,
 }
 
@@ -68,19 +71,23 @@ enum AttemptConnection {
 /// Whether and where a request may be sent again after a failed attempt.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resend {
-    /// The request is not sent again: an endpoint may have acted on it, or a part of the body is gone.
+    /// The request is not sent again: an endpoint may have acted on it, or a part of the body is
+    /// gone.
     Never,
     /// The request may be sent to another endpoint.
     Elsewhere,
-    /// The request may be sent to the same endpoint: it closed a reused connection, and a new one is likely to work.
+    /// The request may be sent to the same endpoint: it closed a reused connection, and a new one
+    /// is likely to work.
     OnNewConnection,
-    /// The request may be sent to the same endpoint, over any connection: it closed a shared one before it looked at the request.
+    /// The request may be sent to the same endpoint, over any connection: it closed a shared one
+    /// before it looked at the request.
     Unprocessed,
 }
 
 impl<'a> Attempt<'a> {
-    /// Chooses an endpoint and counts the request as in flight there. If the service's endpoints have changed since `tried` was filled, at
-    /// worst one of them is left out that could have been asked.
+    /// Chooses an endpoint and counts the request as in flight there. If the service's endpoints
+    /// have changed since `tried` was filled, at worst one of them is left out that could have been
+    /// asked.
     pub(super) fn start(
         request: &'a mut UpstreamRequest,
         service: &'a LiveService,
@@ -144,7 +151,8 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// Marks the request as a gRPC call. `may_retry` says whether the policy allows another attempt after a failed one.
+    /// Marks the request as a gRPC call. `may_retry` says whether the policy allows another attempt
+    /// after a failed one.
     pub(super) fn expect_grpc(&mut self, may_retry: bool) {
         self.expected = if may_retry && self.is_repeatable() {
             ExpectedAnswer::RepeatableGrpc
@@ -196,7 +204,8 @@ impl<'a> Attempt<'a> {
         self.request.is_repeatable()
     }
 
-    /// Returns whether and where the request may be sent again after this failure. Takes back a body that was never sent.
+    /// Returns whether and where the request may be sent again after this failure. Takes back a
+    /// body that was never sent.
     pub(super) fn resend_after(&mut self, failure: &mut AttemptFailure) -> Resend {
         let is_shared = self.connection == AttemptConnection::Shared;
         match self.connection {
@@ -208,7 +217,8 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Whether the request needs HTTP/1.1 because it authenticates its connection, which callers therefore must not share.
+    /// Whether the request needs HTTP/1.1 because it authenticates its connection, which callers
+    /// therefore must not share.
     fn needs_http1(&self) -> bool {
         self.upstream.target.protocol == EndpointProtocol::Auto
             && self.expected == ExpectedAnswer::Http
@@ -347,7 +357,8 @@ impl<'a> Attempt<'a> {
         context: &mut ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
         self.request.keep_body();
-        // In gRPC both sides may send at any time, and many servers send no response head before their first message.
+        // In gRPC both sides may send at any time, and many servers send no response head before
+        // their first message.
         if let Some(upload) = &context.attempts.upload
             && context
                 .caller
@@ -398,7 +409,8 @@ impl<'a> Attempt<'a> {
             _upload: exchange.into_upload(),
             _stream: Box::new(stream),
         };
-        // Any other response to a call comes from something in front of the service, and counts by its status of HTTP.
+        // Any other response to a call comes from something in front of the service, and counts by
+        // its status of HTTP.
         if self.expected != ExpectedAnswer::Http
             && head.status == StatusCode::OK
             && has_grpc_content(&head.headers)
@@ -443,7 +455,8 @@ fn bound_endpoint(
     })
 }
 
-/// Returns a caller's addresses for a PROXY header. The port of a caller behind a trusted proxy is not known.
+/// Returns a caller's addresses for a PROXY header. The port of a caller behind a trusted proxy is
+/// not known.
 fn addresses(
     Caller {
         connection,

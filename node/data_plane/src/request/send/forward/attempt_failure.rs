@@ -1,5 +1,5 @@
-//! The reasons for which an upstream attempt gets no response, and how each affects the endpoint's health, the access log and the error
-//! sent to the caller.
+//! The reasons for which an upstream attempt gets no response, and how each affects the endpoint's
+//! health, the access log and the error sent to the caller.
 
 use crate::{
     outbound::{
@@ -21,12 +21,13 @@ pub(super) enum AttemptFailure {
     /// The endpoint speaks HTTP/2 only, and upgrades are forwarded over HTTP/1.1.
     UpgradeOverH2,
     FirstByte,
-    /// The request's total deadline has passed. `endpoint` is true if shoal was waiting for the endpoint, and false if it was waiting for
-    /// the caller or for a free connection.
+    /// The request's total deadline has passed. `endpoint` is true if shoal was waiting for the
+    /// endpoint, and false if it was waiting for the caller or for a free connection.
     Deadline {
         endpoint: bool,
     },
-    /// The deadline that the gRPC caller has set expired while shoal waited for the endpoint. It may be too short for any endpoint.
+    /// The deadline that the gRPC caller has set expired while shoal waited for the endpoint. It
+    /// may be too short for any endpoint.
     CallerDeadline,
 }
 
@@ -48,8 +49,9 @@ impl AttemptFailure {
         }
     }
 
-    /// Whether the attempt failed because the endpoint closed a reused connection, rather than giving a late or bad response. On a shared
-    /// (HTTP/2) connection this is certain only if the request was not processed.
+    /// Whether the attempt failed because the endpoint closed a reused connection, rather than
+    /// giving a late or bad response. On a shared (HTTP/2) connection this is certain only if the
+    /// request was not processed.
     pub(super) fn is_closed_connection(&self, is_shared: bool) -> bool {
         match self {
             Self::Exchange(ExchangeError::Unsent(_) | ExchangeError::Unprocessed) => true,

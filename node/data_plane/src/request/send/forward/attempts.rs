@@ -1,4 +1,5 @@
-//! Tracks the upstream attempts of one request, and the permits and in-flight counts that they hold until the response has ended.
+//! Tracks the upstream attempts of one request, and the permits and in-flight counts that they hold
+//! until the response has ended.
 
 use crate::{
     live::snapshot::LiveService,
@@ -19,20 +20,24 @@ use std::{
 
 #[derive(Default)]
 pub(crate) struct Attempts {
-    /// The status of the request body's upload. `None` if the request has no body, or if nothing reads it.
+    /// The status of the request body's upload. `None` if the request has no body, or if nothing
+    /// reads it.
     pub(crate) upload: Option<Arc<UploadStatus>>,
     pub(crate) retries: u32,
     /// Whether the request is never retried.
     is_single: bool,
     /// Whether the request has failed at one service, and gone on to a fallback.
     pub(crate) has_left_service: bool,
-    /// Whether the cache has made the attempts. It counts their outcome itself, because the caller may get a stale response.
+    /// Whether the cache has made the attempts. It counts their outcome itself, because the caller
+    /// may get a stale response.
     pub(crate) is_of_cache: bool,
-    /// Whether the deadline is one that a gRPC caller has chosen. It may be too short for any endpoint.
+    /// Whether the deadline is one that a gRPC caller has chosen. It may be too short for any
+    /// endpoint.
     pub(crate) has_callers_deadline: bool,
     /// Counts the request against the service's `max_requests`.
     pub(super) permit: Option<Permit>,
-    /// The slots that the request holds in its concurrency limits, also on a route that does not forward.
+    /// The slots that the request holds in its concurrency limits, also on a route that does not
+    /// forward.
     pub(crate) slots: HeldSlots,
     /// The service that the request goes to. Also set if no endpoint was available.
     pub(crate) service: Option<Arc<LiveService>>,
@@ -41,7 +46,8 @@ pub(crate) struct Attempts {
     pub(crate) earlier: Vec<EndpointAttempt>,
     /// How long the earlier attempts took, with the delays after them.
     earlier_duration: Duration,
-    /// Whether the response body broke off (`Some`), with the endpoint's failure if the endpoint caused it.
+    /// Whether the response body broke off (`Some`), with the endpoint's failure if the endpoint
+    /// caused it.
     pub(crate) broken_off: Option<Option<EndpointFailure>>,
     /// An endpoint's fault that may explain to operators why the request has failed.
     pub(crate) fault: Option<super::EndpointFault>,
@@ -52,14 +58,16 @@ pub(crate) struct EndpointAttempt {
     pub(crate) upstream: Arc<Upstream>,
     pub(crate) started: Instant,
     pub(crate) time_to_head: Option<Duration>,
-    /// Counts the attempt in the endpoint's load. `None` after the endpoint's load has recorded the result, and while an [`InFlightGuard`]
-    /// or the body of a gRPC call holds it.
+    /// Counts the attempt in the endpoint's load. `None` after the endpoint's load has recorded the
+    /// result, and while an [`InFlightGuard`] or the body of a gRPC call holds it.
     in_flight: Option<InFlightRequest>,
     /// Whether the attempt's result has been recorded.
     is_ended: bool,
-    /// The attempt's outcome for the access log. `None` until the attempt has failed or its response has begun.
+    /// The attempt's outcome for the access log. `None` until the attempt has failed or its
+    /// response has begun.
     pub(crate) outcome: Option<AttemptOutcome>,
-    /// The status of a gRPC call. `None` unless the endpoint has begun to answer a gRPC call. The body sets it when the call ends.
+    /// The status of a gRPC call. `None` unless the endpoint has begun to answer a gRPC call. The
+    /// body sets it when the call ends.
     grpc_status: Option<Arc<OnceLock<GrpcStatus>>>,
     /// The time until the head of the response, or until the attempt failed.
     pub(crate) duration: Duration,
@@ -85,7 +93,8 @@ impl EndpointAttempt {
         self.grpc_status.as_ref()?.get().copied()
     }
 
-    /// Returns the attempt's record for the access log. A failed gRPC call is shown with the HTTP status that it counts as.
+    /// Returns the attempt's record for the access log. A failed gRPC call is shown with the HTTP
+    /// status that it counts as.
     fn to_log(&self, outcome: AttemptOutcome) -> AttemptRecord {
         let outcome = match (outcome, self.grpc_status().and_then(GrpcStatus::failure)) {
             (AttemptOutcome::Answered(_), Some(failure)) => {
@@ -119,7 +128,8 @@ impl Attempts {
         in_flight: InFlightRequest,
         now: Instant,
     ) {
-        // An attempt without a response or a failure met a closed connection, which does not count against the endpoint.
+        // An attempt without a response or a failure met a closed connection, which does not count
+        // against the endpoint.
         self.end(now, false, None);
         self.earlier_duration += self.last.as_ref().map_or(Duration::ZERO, |attempt| {
             now.saturating_duration_since(attempt.started)
@@ -162,7 +172,8 @@ impl Attempts {
         }
     }
 
-    /// Records the response head of a gRPC call. Returns the in-flight request, with which the body counts the outcome.
+    /// Records the response head of a gRPC call. Returns the in-flight request, with which the body
+    /// counts the outcome.
     pub(crate) fn call_answered(
         &mut self,
         status: StatusCode,
@@ -176,8 +187,9 @@ impl Attempts {
         in_flight
     }
 
-    /// Records that the attempt has failed. `failure` is `None` if the endpoint is not to blame, or if its response has been recorded.
-    /// `outcome` is for the access log and replaces the response's status there.
+    /// Records that the attempt has failed. `failure` is `None` if the endpoint is not to blame, or
+    /// if its response has been recorded. `outcome` is for the access log and replaces the
+    /// response's status there.
     pub(crate) fn failed(
         &mut self,
         failure: Option<EndpointFailure>,
@@ -190,7 +202,8 @@ impl Attempts {
         self.end(now, true, failure);
     }
 
-    /// Ends the last attempt and resets the retries, because the request goes on to another service.
+    /// Ends the last attempt and resets the retries, because the request goes on to another
+    /// service.
     pub(crate) fn leave_service(&mut self, now: Instant) {
         self.end(now, true, None);
         (self.retries, self.permit, self.fault) = (0, None, None);
@@ -208,8 +221,8 @@ impl Attempts {
         }
     }
 
-    /// Gives the last attempt back its count in the endpoint's load, from the guard that `take_in_flight` has returned. The guard's other
-    /// counts are released.
+    /// Gives the last attempt back its count in the endpoint's load, from the guard that
+    /// `take_in_flight` has returned. The guard's other counts are released.
     pub(crate) fn restore_in_flight(&mut self, taken: InFlightGuard) {
         if let Some(attempt) = &mut self.last {
             attempt.in_flight = taken.in_flight;
@@ -252,7 +265,8 @@ impl Attempts {
         }
     }
 
-    /// Returns the attempts for the access log: all if there were several or the only one failed, otherwise none.
+    /// Returns the attempts for the access log: all if there were several or the only one failed,
+    /// otherwise none.
     pub(crate) fn to_log(&self, status: StatusCode) -> Vec<AttemptRecord> {
         let Some(last) = &self.last else {
             return Vec::new();
@@ -269,7 +283,8 @@ impl Attempts {
         {
             return Vec::new();
         }
-        // An attempt without an outcome when the next began met a connection that the endpoint was closing.
+        // An attempt without an outcome when the next began met a connection that the endpoint was
+        // closing.
         let before = self
             .earlier
             .iter()
@@ -277,7 +292,8 @@ impl Attempts {
         before.chain([last.to_log(outcome)]).collect()
     }
 
-    /// Whether an endpoint may have got the request and has not answered, so that it may still act on it.
+    /// Whether an endpoint may have got the request and has not answered, so that it may still act
+    /// on it.
     pub(crate) fn is_in_doubt(&self) -> bool {
         use AttemptOutcome::{Cancelled, Invalid, Reset, Timeout};
         let is_unanswered = |attempt: &EndpointAttempt| {
@@ -304,7 +320,8 @@ impl Attempts {
         )
     }
 
-    /// How long endpoints were waited for until the head of the response, or until `now` if there is none.
+    /// How long endpoints were waited for until the head of the response, or until `now` if there
+    /// is none.
     pub(crate) fn waited(&self, now: Instant) -> Duration {
         self.earlier_duration
             + self
@@ -313,12 +330,14 @@ impl Attempts {
                 .map_or(Duration::ZERO, |attempt| attempt.head_duration(now))
     }
 
-    /// Raises the request's total waiting time to `time`, which includes waiting for the fetches of other requests.
+    /// Raises the request's total waiting time to `time`, which includes waiting for the fetches of
+    /// other requests.
     pub(crate) fn count_as_waited(&mut self, time: Duration, now: Instant) {
         self.earlier_duration += time.saturating_sub(self.waited(now));
     }
 
-    /// Records that the response body has ended with an error, and whether the endpoint is to blame.
+    /// Records that the response body has ended with an error, and whether the endpoint is to
+    /// blame.
     pub(crate) fn break_off(&mut self, error: &ResponseError) {
         let is_upload_failed = self
             .upload

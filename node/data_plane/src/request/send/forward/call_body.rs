@@ -1,7 +1,8 @@
-//! Observes an endpoint's gRPC response before any transcoding, and records the outcome for the endpoint's health.
+//! Observes an endpoint's gRPC response before any transcoding, and records the outcome for the
+//! endpoint's health.
 //!
-//! Response headers alone do not count as a success, because the trailers may report a failure. The first message counts as a success,
-//! until the final status says otherwise.
+//! Response headers alone do not count as a success, because the trailers may report a failure. The
+//! first message counts as a success, until the final status says otherwise.
 
 use super::{
     ForwardContext,
@@ -29,21 +30,24 @@ use std::{
 };
 use tokio::time::Sleep;
 
-/// A gRPC call that has neither a message nor a status this long after its response head counts as a working stream. Otherwise the head of
-/// a quiet stream would never reach the caller, and the call would keep one of the few slots for trial requests to a recovering endpoint.
+/// A gRPC call that has neither a message nor a status this long after its response head counts as
+/// a working stream. Otherwise the head of a quiet stream would never reach the caller, and the
+/// call would keep one of the few slots for trial requests to a recovering endpoint.
 const QUIET_STREAM_AFTER: Duration = Duration::from_millis(500);
 
 type NextFrame = Option<Result<Frame<Bytes>, ResponseError>>;
 
 pub(crate) struct CallBody {
     source: UpstreamBody,
-    /// The first frame of the body, if it was read ahead while the response head was held back from the caller.
+    /// The first frame of the body, if it was read ahead while the response head was held back from
+    /// the caller.
     first: Option<NextFrame>,
     stage: CallStage,
     in_flight: Option<InFlightRequest>,
     head_at: Instant,
     deadline: Option<CallDeadline>,
-    /// The call's gRPC status. It is shared with the request's context, for spans and the access log.
+    /// The call's gRPC status. It is shared with the request's context, for spans and the access
+    /// log.
     status: Arc<OnceLock<GrpcStatus>>,
     upload: Option<Arc<UploadStatus>>,
     caller: Option<Arc<ConnectionContext>>,
@@ -51,15 +55,16 @@ pub(crate) struct CallBody {
 }
 
 enum CallStage {
-    /// Only the response head of the gRPC call has come. Holds the timer after which a silent stream counts as working, which is created
-    /// when the body is first found not to be ready.
+    /// Only the response head of the gRPC call has come. Holds the timer after which a silent
+    /// stream counts as working, which is created when the body is first found not to be ready.
     Head(Option<Pin<Box<Sleep>>>),
     Running,
     Ended,
 }
 
 impl CallBody {
-    /// Wraps the response body of a gRPC call. Takes over the attempt's in-flight count from `context`, until the body is dropped.
+    /// Wraps the response body of a gRPC call. Takes over the attempt's in-flight count from
+    /// `context`, until the body is dropped.
     pub(super) fn new(
         head: &Parts,
         source: UpstreamBody,
@@ -99,8 +104,8 @@ impl CallBody {
         Some(self.status.get()?.failure()?.http_status())
     }
 
-    /// Waits until the gRPC call counts as running or has ended, so that one which fails without a message can still be sent to another
-    /// endpoint.
+    /// Waits until the gRPC call counts as running or has ended, so that one which fails without a
+    /// message can still be sent to another endpoint.
     pub(super) fn poll_begun(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if matches!(self.stage, CallStage::Head(_))
             && let Poll::Ready(frame) = self.poll_frame(cx)
@@ -148,8 +153,8 @@ impl CallBody {
         Poll::Ready(frame)
     }
 
-    /// Records, for the endpoint's health, an error that has ended the gRPC response and that the code reading this body has detected, such
-    /// as an idle timeout.
+    /// Records, for the endpoint's health, an error that has ended the gRPC response and that the
+    /// code reading this body has detected, such as an idle timeout.
     pub(crate) fn broken_off(&mut self, error: &ResponseError) {
         let is_caller_waited_for = self
             .upload
@@ -227,8 +232,8 @@ impl CallBody {
         }
     }
 
-    /// Whether the caller is to blame for a failure: its upload has broken off, which makes endpoints fail the call, or it has probably
-    /// gone.
+    /// Whether the caller is to blame for a failure: its upload has broken off, which makes
+    /// endpoints fail the call, or it has probably gone.
     fn is_callers_fault(&self, failure: EndpointFailure) -> bool {
         self.upload
             .as_ref()

@@ -1,11 +1,12 @@
-//! Decides whether a gRPC call counts as a success or a failure of its endpoint. The HTTP status cannot tell: it is 200 for failed calls
-//! too.
+//! Decides whether a gRPC call counts as a success or a failure of its endpoint. The HTTP status
+//! cannot tell: it is 200 for failed calls too.
 
 use crate::telemetry::otlp::GrpcStatus;
 use actors::service::EndpointFailure;
 use std::time::{Duration, Instant};
 
-/// How much before its deadline an endpoint may give up a gRPC call: it is told whole milliseconds and has a clock of its own.
+/// How much before its deadline an endpoint may give up a gRPC call: it is told whole milliseconds
+/// and has a clock of its own.
 const DEADLINE_SLACK: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,9 +45,10 @@ impl CallDeadline {
     }
 }
 
-/// Decides whether an event of a gRPC call counts for or against the endpoint's health. The deadline is checked before an error status,
-/// because servers react to it in many ways: with `DEADLINE_EXCEEDED`, with another error, or with a reset. `deadlines.total` counts
-/// against an endpoint only before the response head, as for any request.
+/// Decides whether an event of a gRPC call counts for or against the endpoint's health. The
+/// deadline is checked before an error status, because servers react to it in many ways: with
+/// `DEADLINE_EXCEEDED`, with another error, or with a reset. `deadlines.total` counts against an
+/// endpoint only before the response head, as for any request.
 pub(super) fn judge(event: CallEvent, deadline: Option<CallDeadline>, now: Instant) -> CallVerdict {
     use CallEvent::{Broken, Idle, Running, StatusInHead, StatusInTrailers};
     match (event, deadline.filter(|deadline| deadline.is_reached(now))) {

@@ -1,4 +1,5 @@
-//! The upstream timeouts of a request: for connecting to an endpoint, for the start of its response, and for the whole request.
+//! The upstream timeouts of a request: for connecting to an endpoint, for the start of its
+//! response, and for the whole request.
 
 use super::{attempt_failure::AttemptFailure, call_verdict::CallDeadline, grpc_timeout};
 use crate::{
@@ -17,8 +18,9 @@ use std::{
 };
 use tokio::time::Sleep;
 
-/// How long shoal keeps waiting after the deadline of a gRPC call whose caller uses HTTP/1. Such a caller has sent JSON or gRPC-Web, and
-/// learns more from the endpoint's `DEADLINE_EXCEEDED` than from a 504.
+/// How long shoal keeps waiting after the deadline of a gRPC call whose caller uses HTTP/1. Such a
+/// caller has sent JSON or gRPC-Web, and learns more from the endpoint's `DEADLINE_EXCEEDED` than
+/// from a 504.
 const TRANSLATED_GRACE: Duration = Duration::from_millis(250);
 
 /// The deadlines of one request, which all its attempts share.
@@ -26,19 +28,21 @@ pub(super) struct AttemptDeadlines<'a> {
     deadlines: Deadlines,
     /// The deadline for the whole request, including all attempts. `None` if there is none.
     total: Option<Instant>,
-    /// The deadline that is sent to the endpoint. `None` unless the request is a gRPC call with `grpc-timeout`.
+    /// The deadline that is sent to the endpoint. `None` unless the request is a gRPC call with
+    /// `grpc-timeout`.
     call_deadline: Option<CallDeadline>,
-    /// The timer of a connection that carries one request at a time. It also enforces the response deadline, so the request needs no timer
-    /// of its own.
+    /// The timer of a connection that carries one request at a time. It also enforces the response
+    /// deadline, so the request needs no timer of its own.
     connection_timer: Option<&'a ConnectionTimer>,
     pub(super) world: &'a Arc<dyn World>,
 }
 
-/// The timer for the deadline of an endpoint's response head: that of the caller's connection, or one for this request alone.
+/// The timer for the deadline of an endpoint's response head: that of the caller's connection, or
+/// one for this request alone.
 enum ResponseTimer<'a> {
     Connection(&'a ConnectionTimer),
-    /// A response timeout timer for this request alone, rather than that of its connection. The sleep is made when the timer is first
-    /// polled.
+    /// A response timeout timer for this request alone, rather than that of its connection. The
+    /// sleep is made when the timer is first polled.
     Own {
         due: Instant,
         sleep: Option<Pin<Box<Sleep>>>,
@@ -87,8 +91,8 @@ impl<'a> AttemptDeadlines<'a> {
         }
     }
 
-    /// Applies the `grpc-timeout` of a call to the request's deadlines. If the service `translates` requests to gRPC, shoal itself may have
-    /// written that header from `deadlines.total`.
+    /// Applies the `grpc-timeout` of a call to the request's deadlines. If the service `translates`
+    /// requests to gRPC, shoal itself may have written that header from `deadlines.total`.
     pub(super) fn set_grpc_timeout(
         &mut self,
         timeout: Duration,
@@ -97,7 +101,8 @@ impl<'a> AttemptDeadlines<'a> {
     ) {
         let asked = request_started + timeout;
         let is_shoals = translates && self.total == Some(asked);
-        // Servers send their head with their first message, so waiting for it is a pause like any other within the call.
+        // Servers send their head with their first message, so waiting for it is a pause like any
+        // other within the call.
         if !is_shoals && !self.deadlines.is_first_byte_written {
             self.deadlines.first_byte = self.deadlines.first_byte.max(self.deadlines.idle);
         }
@@ -118,8 +123,8 @@ impl<'a> AttemptDeadlines<'a> {
         self.call_deadline
     }
 
-    /// Turns a failure at a deadline that the caller has chosen into `CallerDeadline`, so that the endpoint is not blamed. Some servers
-    /// reset the stream then.
+    /// Turns a failure at a deadline that the caller has chosen into `CallerDeadline`, so that the
+    /// endpoint is not blamed. Some servers reset the stream then.
     pub(super) fn excuse(&self, failure: AttemptFailure) -> AttemptFailure {
         let is_reached = self
             .call_deadline
@@ -135,7 +140,8 @@ impl<'a> AttemptDeadlines<'a> {
         self.total.is_some_and(|total| now >= total)
     }
 
-    /// Tells the endpoint of a gRPC call how much time is left, if the caller has said how long it waits.
+    /// Tells the endpoint of a gRPC call how much time is left, if the caller has said how long it
+    /// waits.
     pub(super) fn write_grpc_timeout(&self, headers: &mut HeaderMap) {
         if let Some(deadline) = self.call_deadline {
             grpc_timeout::write(
@@ -171,8 +177,9 @@ impl<'a> AttemptDeadlines<'a> {
         })
     }
 
-    /// Waits for the response head to a request that was sent at `since`: for the `first_byte` timeout at most, and never beyond the total
-    /// deadline. The endpoint is not late while the request body is still being uploaded, or while shoal waits for the caller to send more.
+    /// Waits for the response head to a request that was sent at `since`: for the `first_byte`
+    /// timeout at most, and never beyond the total deadline. The endpoint is not late while the
+    /// request body is still being uploaded, or while shoal waits for the caller to send more.
     pub(super) async fn wait_for_head<B>(
         &self,
         mut poll_head: impl FnMut(&mut Context<'_>) -> Poll<Result<Response<B>, ExchangeError>>,
@@ -220,7 +227,8 @@ impl<'a> AttemptDeadlines<'a> {
                 };
                 timer = ResponseTimer::set(self, from);
                 if let ResponseTimer::Connection(_) = timer {
-                    // The connection's timer wakes this task; one of its own has to be polled once before it does.
+                    // The connection's timer wakes this task; one of its own has to be polled once
+                    // before it does.
                     break;
                 }
             }
@@ -247,7 +255,8 @@ mod tests {
     use config::OsSource;
     use std::path::Path;
 
-    /// Checks for how many seconds the head of the answer to a call with this `grpc-timeout` is waited for.
+    /// Checks for how many seconds the head of the answer to a call with this `grpc-timeout` is
+    /// waited for.
     #[track_caller]
     fn check(of_service: &str, of_route: &str, timeout: u64, expected: u64) {
         let text = format!(

@@ -8,7 +8,8 @@ const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The most digits in a `grpc-timeout` value.
 const DIGITS_MAX: usize = 8;
 
-/// Parses `grpc-timeout`. `None` if the header is missing or invalid; the endpoint may judge an invalid one.
+/// Parses `grpc-timeout`. `None` if the header is missing or invalid; the endpoint may judge an
+/// invalid one.
 pub(super) fn read(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(&GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -34,7 +35,8 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Duration> {
 pub(super) fn write(headers: &mut HeaderMap, left: Duration) {
     let most = 10_u128.pow(DIGITS_MAX as u32);
     let text = match left.as_millis() {
-        // A call with no time left at all would be refused by some libraries before they look at it.
+        // A call with no time left at all would be refused by some libraries before they look at
+        // it.
         0 => "1m".to_string(),
         millis if millis < most => format!("{millis}m"),
         millis => format!("{}S", (millis / 1000).min(most - 1)),

@@ -1,16 +1,17 @@
-//! Counts a request towards its service's load until the response head arrives, and records the service's latency up to that point.
+//! Counts a request towards its service's load until the response head arrives, and records the
+//! service's latency up to that point.
 
 use super::{Attempts, ForwardContext, Outgoing};
 use cluster::World;
 use std::time::Instant;
 
-/// Counts one request in its service's load. If it is dropped before [`LoadSample::answered`], the request has failed or its caller has
-/// gone.
+/// Counts one request in its service's load. If it is dropped before [`LoadSample::answered`], the
+/// request has failed or its caller has gone.
 pub(super) struct LoadSample<'a> {
     to: &'a Outgoing<'a>,
     world: &'a dyn World,
-    /// When the request began, for the latency of a failure. `None` once it is answered, and for a request with a body, which may fail
-    /// because of a slow upload rather than the service.
+    /// When the request began, for the latency of a failure. `None` once it is answered, and for a
+    /// request with a body, which may fail because of a slow upload rather than the service.
     began: Option<Instant>,
 }
 
@@ -26,7 +27,8 @@ impl<'a> LoadSample<'a> {
         }
     }
 
-    /// Records the service's latency for the request. `status` is the HTTP status that the response counts as.
+    /// Records the service's latency for the request. `status` is the HTTP status that the response
+    /// counts as.
     #[inline]
     pub(super) fn answered(&mut self, status: u16, attempts: &Attempts) {
         self.began = None;
@@ -38,7 +40,8 @@ impl<'a> LoadSample<'a> {
             return;
         };
         if let Some(upload) = &attempts.upload {
-            // The service cannot answer before it has the body. One that does streams in both directions.
+            // The service cannot answer before it has the body. One that does streams in both
+            // directions.
             let Some(completed) = upload.completed_at() else {
                 return;
             };

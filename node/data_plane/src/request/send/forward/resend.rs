@@ -10,8 +10,8 @@ use crate::outbound::{request_body::UploadBody, upstream::ExchangeError};
 use http::Method;
 
 impl UpstreamRequest {
-    /// Whether the request can be sent again after this failure: no endpoint can have acted on it, or acting twice is the same as once.
-    /// Takes back a body that was never sent.
+    /// Whether the request can be sent again after this failure: no endpoint can have acted on it,
+    /// or acting twice is the same as once. Takes back a body that was never sent.
     pub(super) fn can_resend_after(&mut self, failure: &mut AttemptFailure) -> bool {
         match failure {
             AttemptFailure::Connect(_) => true,
@@ -33,7 +33,8 @@ impl UpstreamRequest {
         }
     }
 
-    /// Whether the method is idempotent (RFC 9110, section 9.2.2) and all of the body is still kept.
+    /// Whether the method is idempotent (RFC 9110, section 9.2.2) and all of the body is still
+    /// kept.
     pub(super) fn is_repeatable(&self) -> bool {
         let is_idempotent = self.is_idempotent
             || matches!(

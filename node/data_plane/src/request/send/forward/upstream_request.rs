@@ -28,7 +28,8 @@ pub(crate) struct UpstreamRequest {
     pub(crate) path: PathAndQuery,
     /// The bytes that are sent in place of the path, without its query, on HTTP/1.1.
     pub(crate) raw_path: Option<Box<[u8]>>,
-    /// The bytes that are sent in place of the query on HTTP/1.1. HTTP/2 cannot carry a query that is not a valid URI.
+    /// The bytes that are sent in place of the query on HTTP/1.1. HTTP/2 cannot carry a query that
+    /// is not a valid URI.
     pub(crate) query: Option<Bytes>,
     pub(crate) headers: HeaderMap,
     /// The caller's identity, if its headers have not been added to `headers` yet.
@@ -38,7 +39,8 @@ pub(crate) struct UpstreamRequest {
     pub(crate) upgrade: Option<OnUpgrade>,
 }
 
-/// The request body, as far as an attempt can still send it: none, a body that can be sent once, or a buffer that can be replayed.
+/// The request body, as far as an attempt can still send it: none, a body that can be sent once, or
+/// a buffer that can be replayed.
 pub(crate) enum AttemptBody {
     Empty,
     Once(Option<UploadBody>),
@@ -71,8 +73,8 @@ impl UpstreamRequest {
         }
     }
 
-    /// Releases the request's body and headers once no further attempt can follow. The header map is recycled for the next response on this
-    /// thread.
+    /// Releases the request's body and headers once no further attempt can follow. The header map
+    /// is recycled for the next response on this thread.
     pub(super) fn finish(&mut self) {
         self.body = AttemptBody::Empty;
         header_map::recycle(std::mem::take(&mut self.headers));
@@ -104,7 +106,8 @@ impl UpstreamRequest {
         }
     }
 
-    /// Shows the request body to `watcher`, and returns whether there is a body. To be called before any attempt has read it.
+    /// Shows the request body to `watcher`, and returns whether there is a body. To be called
+    /// before any attempt has read it.
     pub(in crate::request) fn show_body_to(&mut self, watcher: Box<dyn BodyWatcher>) -> bool {
         match &mut self.body {
             AttemptBody::Once(Some(UploadBody::Once(limited))) => limited.show_to(watcher),
@@ -127,8 +130,8 @@ impl UpstreamRequest {
         }
     }
 
-    /// Starts buffering the request body as it is sent, so that it can be sent again if an HTTP/2 endpoint reports that it has not
-    /// processed the request.
+    /// Starts buffering the request body as it is sent, so that it can be sent again if an HTTP/2
+    /// endpoint reports that it has not processed the request.
     pub(super) fn keep_body(&mut self) {
         if let AttemptBody::Once(upload) = &mut self.body {
             match upload.take() {

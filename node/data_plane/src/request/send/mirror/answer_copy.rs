@@ -1,5 +1,5 @@
-//! Copies the parts of a response that traffic mirroring compares, while the response streams: its status, its body and its final gRPC
-//! status.
+//! Copies the parts of a response that traffic mirroring compares, while the response streams: its
+//! status, its body and its final gRPC status.
 
 use super::body_copy;
 use crate::bodies::{

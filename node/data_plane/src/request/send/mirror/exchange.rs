@@ -1,4 +1,5 @@
-//! Sends the copies of one request to its mirror services, and compares their responses with that of the route's own service.
+//! Sends the copies of one request to its mirror services, and compares their responses with that
+//! of the route's own service.
 
 use super::answer_copy::{AnswerCopy, ComingAnswer};
 use crate::{
@@ -37,17 +38,19 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The header that marks a mirrored copy of a request, and so tells the service that no caller gets its response.
+/// The header that marks a mirrored copy of a request, and so tells the service that no caller gets
+/// its response.
 const X_SHOAL_COPY: HeaderName = HeaderName::from_static("x-shoal-copy");
 
 /// The longest time that mirroring waits for a request body or a response.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The delay before a mirrored request is repeated at the route's own service to find what differs between any two responses. It is long
-/// enough for a timestamp in whole seconds to change.
+/// The delay before a mirrored request is repeated at the route's own service to find what differs
+/// between any two responses. It is long enough for a timestamp in whole seconds to change.
 const NOISE_DELAY: Duration = Duration::from_millis(1_100);
 
-/// A mirror service that gets a copy of a request, with the slot and the memory that are reserved for the copy.
+/// A mirror service that gets a copy of a request, with the slot and the memory that are reserved
+/// for the copy.
 pub(super) struct Target {
     pub(super) mirror: Arc<LiveMirror>,
     pub(super) to: LiveDestination,
@@ -77,7 +80,8 @@ pub(super) struct CopiedRequest {
 type Differences = BTreeSet<Difference>;
 
 impl CopiedRequest {
-    /// Sends the request to its mirrors. `answer` is the response of the route's own service, if a mirror is compared with it.
+    /// Sends the request to its mirrors. `answer` is the response of the route's own service, if a
+    /// mirror is compared with it.
     pub(super) async fn send_to(
         mut self,
         targets: Vec<Target>,
@@ -159,8 +163,8 @@ impl CopiedRequest {
         }
     }
 
-    /// Repeats a mirrored request at the route's own service, and returns where the second response differs from the first. Such
-    /// differences are noise.
+    /// Repeats a mirrored request at the route's own service, and returns where the second response
+    /// differs from the first. Such differences are noise.
     async fn own_differences(
         self: &Arc<Self>,
         target: &Target,
@@ -174,7 +178,8 @@ impl CopiedRequest {
         Some(self.compare(target, [first, second]).await?.0)
     }
 
-    /// Sends a copy of the request to a service, and returns the response. `None` if no response has begun.
+    /// Sends a copy of the request to a service, and returns the response. `None` if no response
+    /// has begun.
     async fn ask(
         &self,
         destination: &LiveDestination,
@@ -281,7 +286,8 @@ impl CopiedRequest {
         cluster::offload(&*self.environment.world, work).await
     }
 
-    /// Returns the OpenAPI documents that describe the fields of the compared responses: the route's, and that of the mirror service.
+    /// Returns the OpenAPI documents that describe the fields of the compared responses: the
+    /// route's, and that of the mirror service.
     fn documents(&self, mirror: &LiveService) -> Vec<Arc<ApiDocument>> {
         let route = &self.live.route;
         let own = route

@@ -1,4 +1,5 @@
-//! Finds the Kong plugins that apply to each consumer: plugins nested under it, plugins that refer to it, and those of its consumer groups.
+//! Finds the Kong plugins that apply to each consumer: plugins nested under it, plugins that refer
+//! to it, and those of its consumer groups.
 
 use super::{
     super::{key_file::KeyFile, key_state::KeyState, row::RowProblem},
@@ -8,16 +9,18 @@ use super::{
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The plugins and consumer groups of an imported Kong file, with their references not yet resolved, because an entry may refer to one that
-/// comes later in the file.
+/// The plugins and consumer groups of an imported Kong file, with their references not yet
+/// resolved, because an entry may refer to one that comes later in the file.
 #[derive(Default)]
 pub(super) struct KongAccess<'a> {
-    /// Whether the file is known to list all of Kong's plugins. Replies of Kong's admin API have them only if they were asked for.
+    /// Whether the file is known to list all of Kong's plugins. Replies of Kong's admin API have
+    /// them only if they were asked for.
     has_plugins: bool,
     plugins: Vec<(Plugin<'a>, PluginScope<'a>)>,
     /// The names of Kong's consumer groups by their ids.
     group_names: BTreeMap<&'a str, &'a str>,
-    /// The Kong consumer groups for which the imported file has the list of members, even an empty one.
+    /// The Kong consumer groups for which the imported file has the list of members, even an empty
+    /// one.
     complete_groups: Vec<&'a Value>,
     /// Pairs of a Kong consumer and a consumer group that it belongs to.
     members: Vec<(&'a Value, &'a Value)>,
@@ -36,13 +39,14 @@ pub(super) struct ResolvedAccess<'a> {
     of_consumers: BTreeMap<ConsumerName<'a>, Restrictions>,
     of_groups: BTreeMap<&'a str, Restrictions>,
     groups: BTreeMap<ConsumerName<'a>, BTreeSet<&'a str>>,
-    /// The groups that a Kong `acl` plugin denies, even if only on one route. Groups are imported as scopes, and no shoal route can deny a
-    /// scope.
+    /// The groups that a Kong `acl` plugin denies, even if only on one route. Groups are imported
+    /// as scopes, and no shoal route can deny a scope.
     denied: BTreeSet<&'a str>,
 }
 
 impl<'a> KongAccess<'a> {
-    /// Adds an item from Kong's admin API that is neither an API key nor a consumer, and returns its kind.
+    /// Adds an item from Kong's admin API that is neither an API key nor a consumer, and returns
+    /// its kind.
     pub(super) fn add_item(&mut self, item: &'a Value) -> Option<&'static str> {
         if item["config"].is_object() || item["enabled"].is_boolean() && item["host"].is_null() {
             self.has_plugins = true;
@@ -54,8 +58,8 @@ impl<'a> KongAccess<'a> {
         None
     }
 
-    /// Adds the plugins and consumer groups of a Kong decK dump, a declarative configuration, or a reply of Kong's admin API about one
-    /// consumer group.
+    /// Adds the plugins and consumer groups of a Kong decK dump, a declarative configuration, or a
+    /// reply of Kong's admin API about one consumer group.
     pub(super) fn add_declared(&mut self, document: &'a Value) {
         if document["consumer_group"].is_object() {
             return self.add_group(&document["consumer_group"], document, document);
@@ -104,7 +108,8 @@ impl<'a> KongAccess<'a> {
         }
     }
 
-    /// Adds a Kong plugin with the consumer or group that it applies to. `parent` is the scope of the entry in which the plugin is nested.
+    /// Adds a Kong plugin with the consumer or group that it applies to. `parent` is the scope of
+    /// the entry in which the plugin is nested.
     fn add_plugin(
         &mut self,
         item: &'a Value,
@@ -125,8 +130,8 @@ impl<'a> KongAccess<'a> {
             .extend(Plugin::of(item, document, is_nested).map(|plugin| (plugin, scope)));
     }
 
-    /// Works out the restrictions of consumers and groups. `None` if the file says nothing about plugins. Adds warnings to `file` for what
-    /// is not carried over.
+    /// Works out the restrictions of consumers and groups. `None` if the file says nothing about
+    /// plugins. Adds warnings to `file` for what is not carried over.
     pub(super) fn resolve(
         &self,
         consumers: &Consumers<'a>,
@@ -214,8 +219,8 @@ impl<'a> KongAccess<'a> {
 }
 
 impl<'a> ResolvedAccess<'a> {
-    /// Adds a Kong plugin that applies to all consumers. It belongs in routes and is not imported, so this returns a warning if it blocks
-    /// callers.
+    /// Adds a Kong plugin that applies to all consumers. It belongs in routes and is not imported,
+    /// so this returns a warning if it blocks callers.
     fn add_for_all(&mut self, plugin: &Plugin<'a>, is_restricting: bool) -> Option<String> {
         self.denied.extend(plugin.denied_groups());
         let (name, key) = match plugin.name {

@@ -5,7 +5,8 @@ use config::networks::{self, NETWORKS_MAX};
 use ipnet::IpNet;
 use serde_json::Value;
 
-/// Name fragments that identify Kong plugins which refuse requests by sender or content. Third-party plugins have similar names.
+/// Name fragments that identify Kong plugins which refuse requests by sender or content.
+/// Third-party plugins have similar names.
 const RESTRICTING: &[&str] = &[
     "restrict",
     "terminat",
@@ -37,7 +38,8 @@ pub(super) struct Restrictions {
 }
 
 impl Restrictions {
-    /// Combines two sets of API key restrictions: keeps the stricter state, and only the networks that both allow.
+    /// Combines two sets of API key restrictions: keeps the stricter state, and only the networks
+    /// that both allow.
     pub(super) fn add(&mut self, other: &Self) {
         if other.state > self.state {
             self.state = other.state.clone();
@@ -76,14 +78,16 @@ impl Restrictions {
 pub(super) struct Plugin<'a> {
     pub(super) name: &'a str,
     config: &'a Value,
-    /// The settings that this Kong plugin shares with others through decK's `_plugin_configs`. Its own `config` takes precedence.
+    /// The settings that this Kong plugin shares with others through decK's `_plugin_configs`. Its
+    /// own `config` takes precedence.
     shared: &'a Value,
     /// Whether the plugin applies only to a service, to a route, or under a condition.
     pub(super) is_partial: bool,
 }
 
 impl<'a> Plugin<'a> {
-    /// Reads a Kong plugin, or returns `None` if it is disabled. `is_nested` says whether it is written below a service or a route.
+    /// Reads a Kong plugin, or returns `None` if it is disabled. `is_nested` says whether it is
+    /// written below a service or a route.
     pub(super) fn of(item: &'a Value, document: &'a Value, is_nested: bool) -> Option<Self> {
         let is_partial = is_nested
             || ["service", "route", "condition"]
@@ -98,8 +102,8 @@ impl<'a> Plugin<'a> {
         })
     }
 
-    /// Returns the access restrictions of this Kong plugin. `None` for a plugin that does not control access, such as a rate limit or a
-    /// log.
+    /// Returns the access restrictions of this Kong plugin. `None` for a plugin that does not
+    /// control access, such as a rate limit or a log.
     pub(super) fn restrictions(&self) -> Option<Restrictions> {
         let name = self.name;
         let state = match name {
@@ -147,7 +151,8 @@ impl<'a> Plugin<'a> {
         }
     }
 
-    /// Returns a list setting by its current name and its name before Kong 2.1. An entry that is not a string becomes an empty string.
+    /// Returns a list setting by its current name and its name before Kong 2.1. An entry that is
+    /// not a string becomes an empty string.
     fn list(&self, names: [&str; 2]) -> Vec<&'a str> {
         let entries = |name| match self.setting(name) {
             Value::Array(list) => list

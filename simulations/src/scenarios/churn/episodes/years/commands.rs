@@ -1,4 +1,5 @@
-//! Rotations and lock-outs that a kill or a partition interrupts, and that the operator repeats at any node.
+//! Rotations and lock-outs that a kill or a partition interrupts, and that the operator repeats at
+//! any node.
 
 use super::Years;
 use crate::scenarios::{churn::files::NODES, client::listed};

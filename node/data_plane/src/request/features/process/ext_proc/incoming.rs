@@ -46,7 +46,8 @@ fn broken_off(error: ResponseError) -> Stop {
 }
 
 impl Incoming {
-    /// Reads and decodes the processor's next message. `None` if it has ended the stream without an error.
+    /// Reads and decodes the processor's next message. `None` if it has ended the stream without an
+    /// error.
     pub(super) async fn next_answer(
         &mut self,
         memory: &MemoryBudget,

@@ -1,4 +1,5 @@
-//! Interprets the fields of `ext_proc` messages, as specified in Envoy's `external_processor.proto` and `processing_mode.proto`.
+//! Interprets the fields of `ext_proc` messages, as specified in Envoy's `external_processor.proto`
+//! and `processing_mode.proto`.
 
 use crate::{
     live::auth::{self, RefusedResponse},
@@ -25,7 +26,8 @@ use proto::{
 };
 use std::time::Duration;
 
-/// The most characters of the `details` in an external processor's `ImmediateResponse` that the access log takes.
+/// The most characters of the `details` in an external processor's `ImmediateResponse` that the
+/// access log takes.
 const DETAILS_MAX: usize = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,7 +39,8 @@ pub(super) enum Part {
     ResponseTrailers,
 }
 
-/// The `ext_proc` processing mode: which parts of the request and response, besides the request head, an external processor is sent.
+/// The `ext_proc` processing mode: which parts of the request and response, besides the request
+/// head, an external processor is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Modes {
     pub(super) request_body: bool,
@@ -55,10 +58,12 @@ pub(super) struct Change {
     pub(super) is_last: bool,
 }
 
-/// A response extension with the gRPC status and the `details` of an external processor's `ImmediateResponse`.
+/// A response extension with the gRPC status and the `details` of an external processor's
+/// `ImmediateResponse`.
 #[derive(Clone)]
 pub(in crate::request) struct ImmediateStatus {
-    /// The gRPC status code for gRPC and Connect callers. They get the body of the processor's response as the status message.
+    /// The gRPC status code for gRPC and Connect callers. They get the body of the processor's
+    /// response as the status message.
     pub(in crate::request) grpc: u32,
     /// The processor's `details`, for the access log.
     pub(in crate::request) details: Option<String>,
@@ -80,8 +85,8 @@ impl Modes {
         }
     }
 
-    /// Applies an external processor's `mode_override` to the configured modes in `self`. `DEFAULT` keeps the configured mode. A body that
-    /// the processor wants streamed is sent in one message.
+    /// Applies an external processor's `mode_override` to the configured modes in `self`. `DEFAULT`
+    /// keeps the configured mode. A body that the processor wants streamed is sent in one message.
     pub(super) fn overridden_by(self, mode: &ProcessingMode) -> Result<Self, ProcessorError> {
         let body = |number: i32| match BodySendMode::try_from(number) {
             Ok(BodySendMode::None) => Ok(false),

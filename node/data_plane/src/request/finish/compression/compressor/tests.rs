@@ -4,7 +4,8 @@ use futures_util::task::noop_waker_ref;
 use std::{collections::VecDeque, io::Read as _};
 use strum::VariantArray;
 
-/// A test body that yields the listed frames in order. A `None` entry makes one poll return `Pending`.
+/// A test body that yields the listed frames in order. A `None` entry makes one poll return
+/// `Pending`.
 struct Scripted(VecDeque<Option<Result<Frame<Bytes>, ResponseError>>>);
 
 impl Body for Scripted {
